@@ -37,8 +37,8 @@ from gossipd.trainers.run import (
 )
 from gossipd.trainers.schedules import Schedule, can_follow
 
-# Eleven days at ten steps a second. The value is not larger, because a subclass of Trainer may make
-# a scheduler for this length, which may have to be stepped through all of it.
+# The raised `max_steps`: ten million, or eleven days at ten steps a second. It is no larger because
+# a subclass of Trainer may make a scheduler of this length, which may have to be stepped through.
 MAX_STEPS_BY_CLOCK = 10 * ENDLESS_STEPS
 MAY_END_EARLY = (
     "this Trainer stops after its own {} steps, perhaps long before the run, because it was built"
@@ -48,7 +48,11 @@ MAY_END_EARLY = (
 
 
 class GossipCallback(TrainerCallback):
-    """Attaches the Trainer's model when training begins."""
+    """Attaches the Trainer's model when training begins, and reports each step to the peer.
+
+    A callback sees the loss only in the Trainer's logs. So at the end of a turn, `on_step_end` asks
+    the Trainer to log, and `on_log` reports that step, which triggers the exchange.
+    """
 
     def __init__(self, **options: Any) -> None:
         """`options` are passed on to `gossipd.attach`."""
@@ -56,8 +60,7 @@ class GossipCallback(TrainerCallback):
         self._options = options
         self._turn_loss_sum = 0.0  # the sum of the losses in the current turn
         self._turn_began_at = 0  # the Trainer's step at which that turn began
-        # The Trainer's step at its last log of the loss.
-        self._logged_at = 0
+        self._logged_at = 0  # the Trainer's step at its last log of the loss
         self._exchanges_at_next_log = False
         self._is_in_network = False  # false if the script trains alone
         self._joint_steps: set[int] = set()  # the steps whose checkpoints have a joint model
@@ -66,7 +69,8 @@ class GossipCallback(TrainerCallback):
         self._is_load_best_disabled = False
         # The original `args.max_steps` while that argument is raised; else None.
         self._original_max_steps: int | None = None
-        self._can_exceed_own_steps = False  # whether the Trainer has sized its loop as endless
+        # Whether the Trainer has planned enough epochs to go on until the run ends.
+        self._can_exceed_own_steps = False
         # Whether the script gave the Trainer a scheduler. It is set only if `max_steps` is raised.
         self._has_own_scheduler = False
 
@@ -89,8 +93,8 @@ class GossipCallback(TrainerCallback):
         scheduled_steps = self._restore_max_steps(args, state, loader)
         defaults = self._attach_defaults(args, state, context)
         peer = self.peer = attach(context["model"], in_trainer=True, **defaults | self._options)
-        # A script that has called `step` is expected to do so after each optimizer step. So this
-        # call makes even the first exchange wait for the turn's loss.
+        # After a call of `step`, the peer leaves an exchange to the next such call. So call it now:
+        # then even the first exchange waits until `on_log` has the turn's loss.
         peer.step()
         self._logged_at = self._turn_began_at = state.global_step
         self._turn_loss_sum = 0.0
@@ -165,9 +169,7 @@ class GossipCallback(TrainerCallback):
             context["model"].zero_grad(set_to_none=True)
 
     def on_step_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
-        """Count an optimizer step. A callback sees the loss only in the Trainer's logs. So at the
-        end of a turn, this asks the Trainer to log, and `on_log` then triggers the exchange.
-        """
+        """Report an optimizer step, or leave that to `on_log` if it ends a turn or the training."""
         assert self.peer is not None
         is_last = control.should_training_stop and self.peer.is_in_job
         self._exchanges_at_next_log = self.peer.has_done_turn() or is_last
@@ -206,7 +208,7 @@ class GossipCallback(TrainerCallback):
     def on_train_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Wait for the joint model. Another callback, such as EarlyStoppingCallback, may end the
         Trainer before the run."""
-        if self._is_in_network and (best := state.best_model_checkpoint):
+        if self._is_in_network and (best := state.best_model_checkpoint):  # ".../checkpoint-STEP"
             is_joint = any(best.endswith(f"-{step}") for step in self._joint_steps)
             tell_of_best(best, is_joint=is_joint)
         if self._is_load_best_disabled:

@@ -1,7 +1,7 @@
 """The Windows implementations for `gossipd.system.files`, `locks` and `private`, through pywin32.
 
 Those modules import this one only when they need it, since a script's Python may lack pywin32. All
-functions raise OSError.
+functions raise OSError. A *private* ACL admits only this user, the system and the administrators.
 """
 
 # ruff: noqa: E402
@@ -75,7 +75,8 @@ def create_private_folder(folder: Path) -> None:
 
 
 def make_private(path: Path) -> None:
-    """Replace an ACL by the private one. Windows passes it on to all that is in a folder."""
+    """Replace an ACL by the private one, which inherits nothing from the folder above. Windows
+    passes it on to all that is in a folder."""
     parts = win32security.DACL_SECURITY_INFORMATION
     parts |= win32security.PROTECTED_DACL_SECURITY_INFORMATION
     with _os_errors(path):
@@ -112,10 +113,8 @@ def is_private(path: Path) -> bool:
 
 
 def is_private_acl(acl: Any) -> bool:
-    """Check whether an ACL gives other users no rights. A missing ACL (None), as on FAT, gives them
-    all rights.
-    """
-    if acl is None:
+    """Whether an ACL gives other users only HARMLESS_RIGHTS."""
+    if acl is None:  # as on FAT; a missing ACL gives all users all rights
         return False
     for index in range(acl.GetAceCount()):
         try:
@@ -205,13 +204,11 @@ def _descriptor(path: Path) -> Any:
 
 
 def _private_descriptor(*, is_folder: bool) -> Any:
-    """Build the security descriptor with the private ACL. In its SDDL text, P means protected from
-    inheritance, A means allow, FA means all rights, and OICI means that files and subfolders
-    inherit the entry.
-
-    The ACL names the user and not the file's owner, because the administrators own what an elevated
-    program creates.
+    """Build the security descriptor with the private ACL. It names the user and not the file's
+    owner, because the administrators own what an elevated program creates.
     """
+    # In Windows' text format SDDL, D:P begins an ACL that inherits nothing. In an entry, A means
+    # allow, FA means all rights, and OICI means that files and subfolders inherit the entry.
     inheritance = "OICI" if is_folder else ""
     entries = [f"(A;{inheritance};FA;;;{sid})" for sid in (own_sid(), SYSTEM, ADMINISTRATORS)]
     return win32security.ConvertStringSecurityDescriptorToSecurityDescriptor(

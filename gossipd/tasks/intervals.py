@@ -11,8 +11,7 @@ Example: 500 records of 200 patients give 50 blocks of 4 patients. The accuracy 
 times, each time without one block. The more these 50 values differ, the wider is the interval.
 
 Rules kept here:
-- a proportion gets the interval of Agresti & Coull (1998) for its effective number of records (Korn
-  & Graubard, 1998), so a perfect score has an interval too;
+- a proportion gets the interval of Agresti & Coull (1998), so a perfect score has an interval too;
 - other figures and differences get Student's interval. On the side of a long tail, the interval is
   longer (Johnson, 1978), and has fewer degrees of freedom if a few blocks cause most of the
   variance (Satterthwaite, 1946);
@@ -41,8 +40,8 @@ POSITIVE: Bounds = (0.0, math.inf)
 ANY: Bounds = (-math.inf, math.inf)
 
 Z = 1.959964  # the 97.5 % quantile of the normal distribution
-# With fewer groups in total, or of one class, the variance itself is too uncertain: intervals of
-# losses then cover less than 92 %.
+# The fewest groups in total, and of one class. With fewer, the variance itself is too uncertain:
+# less than 92 % of the intervals of losses then contain the true value.
 MIN_GROUPS = 10
 MIN_OF_CLASS = 5
 # A figure that is not a proportion needs this many wrong predictions. The loss of a model that is
@@ -53,10 +52,11 @@ MIN_MISTAKES = 2
 BLOCKS = 50
 BLOCKS_OF_MANY = 30
 MANY_OUTPUTS = 1 << 16  # records times outputs per record
-# A figure is computed on a block alone only if each class has this many groups per block.
+# The shortcut for many outputs (see `_shifts`) needs this many groups of each class per block.
 MIN_IN_BLOCK = 10
-# The effective number of records is at most this multiple of the real number. That is reached by
-# the mean of two proportions, if one of them has no variance.
+# A proportion's *effective* number of records is the number of independent records that would give
+# its variance. It is at most this multiple of the real number. The mean of two proportions reaches
+# that limit if one of them has no variance, because halving the other divides its variance by 4.
 MAX_EFFECTIVE = 4
 
 
@@ -141,7 +141,7 @@ class Blocks:
 
         self._y = y
         self._classes = classes
-        # For each record, the number of its group, from 0 to `self.groups` − 1.
+        # For each record, the index of its group. `self.groups` counts the groups.
         group = (
             torch.arange(len(y)) if groups is None else torch.unique(groups, return_inverse=True)[1]
         )
@@ -221,8 +221,8 @@ class Blocks:
             chosen = (block == number if each_alone else block != number).nonzero().flatten()
             block_figures.append(measure(outputs[chosen], self._y[chosen]))
         # The factor makes the squared shifts sum to the variance: of a mean of independent blocks,
-        # or by the jackknife's formula. The jackknife's is negative, because leaving out a block
-        # with high values lowers the figure.
+        # or by the jackknife's formula. The jackknife's factor is negative, because leaving out a
+        # block with high values lowers the figure.
         scale = (count * (count - 1)) ** -0.5 if each_alone else -math.sqrt((count - 1) / count)
         shifts = {}
         for name, value in figures_on_all.items():
@@ -265,9 +265,9 @@ def interval(
         low, high = _proportion_interval(value, moments, groups, records)
     else:
         below, above = _margins(moments)
-        # A figure such as a loss has a bound, and its error is about proportional to its distance
-        # from that bound (`room`). So the margin towards the bound is taken on a logarithmic scale:
-        # room · (1 − exp(−margin / room)), which never crosses the bound.
+        # A figure may have a lower bound, like a loss, or an upper one, like R². Its error is about
+        # proportional to its distance from that bound (`room`). So the margin towards the bound is
+        # taken on a logarithmic scale: room · (1 − exp(−margin / room)), which is less than `room`.
         if 0 < (room := value - lowest) < math.inf:
             below = -room * math.expm1(-below / room)
             above = _widened_margin(above, room, moments)
@@ -295,9 +295,8 @@ def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
         least_below, least_above = _margins_of_proportions(spread, other)
         below = max(below, least_below)
         above = max(above, least_above)
-        # The models score alike in every block, so the variance says nothing. Use the rule of
-        # three: an event that was not seen in n trials has a probability below 3 / n, with 95 %
-        # confidence.
+        # If the models score alike in every block, the variance says nothing. Then use the rule of
+        # three: what was never seen in n groups has a probability below 3 / n, at 95 % confidence.
         if math.hypot(*shifts) < 1e-9:
             below = above = 3 / spread.groups
     span = bounds[1] - bounds[0]
@@ -312,12 +311,10 @@ def _holds(spread: Spread, bounds: Bounds) -> bool:
 
 
 def _proportion_interval(proportion: float, moments: Moments, groups: int, records: int) -> Bounds:
-    """Compute the Agresti-Coull interval of a proportion, with an effective number of records that
-    matches its variance.
-    """
+    """Compute the Agresti-Coull interval of a proportion, for its effective number of records."""
     # A proportion p of n independent records has the variance p (1 − p) / n. Solving for n gives
     # the effective number of records. It is lowered because the variance is itself estimated (Korn
-    # & Graubard). Without any variance, use the number of groups.
+    # & Graubard, 1998). Without any variance, use the number of groups.
     variance = moments.error**2
     effective_records = float(groups)
     if variance > 1e-18 and 0 < proportion < 1:

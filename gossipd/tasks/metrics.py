@@ -9,7 +9,7 @@ this file:
 
 The function gets the outputs (float32 [n, k]) and targets of all held-out records at once, on the
 CPU. So a metric need not be a mean over records. With two classes, the event is class 1. Predicted
-numbers are in the scale of their column's unit (`gossipd.tasks.scoring`).
+numbers are scaled so that errors have their column's unit (`Task.for_metrics`).
 
 The function returns NaN if the metric does not apply to the records, and the metric is then left
 out. Otherwise its value appears under the function's name in `Evaluation.figures`. The status, the
@@ -85,7 +85,7 @@ def metric(
 
 def metrics_of(task: Task, width: int = 0) -> dict[str, Metric]:
     """The task's metrics by name, for a model with `width` outputs (0: any number)."""
-    has_event = not task.has_classes or width in (0, 2)
+    has_event = not task.has_classes or width in (0, 2)  # more than two classes have no event
     return {
         name: candidate
         for name, candidate in METRICS.items()
@@ -196,6 +196,7 @@ def balanced_accuracy(outputs: Tensor, y: Tensor) -> float:
 def macro_f1(outputs: Tensor, y: Tensor) -> float:
     """The mean F1 score of the classes or labels that the records have or the model predicts."""
     predicted = risks(outputs, y)
+    # With two classes, `f1` scores only one of them, so average both. Labels have y [n, k].
     has_two_classes = not predicted.are_classes and y.ndim <= 1
     return _of_both(predicted.f1) if has_two_classes else predicted.f1(of_events=True)
 
@@ -256,4 +257,4 @@ def c_index(outputs: Tensor, y: Tensor) -> float:
     """
     from gossipd.tasks.hazards import concordance  # imported here: the daemon loads no PyTorch
 
-    return concordance(outputs[:, 0], *y.unbind(1))
+    return concordance(outputs[:, 0], *y.unbind(1))  # the scores, times and events

@@ -102,7 +102,7 @@ class Risks:
         )
 
     def average_precision(self) -> float:
-        """The mean over the events of the precision with that event's score as the cut-off."""
+        """Take each event's score as a cut-off, and return the mean precision at these cut-offs."""
         precisions = []
         for events, non_events in self._ranked:
             true_positives = len(events) - events.searchsorted(events)
@@ -131,7 +131,7 @@ class Risks:
         return _mean_ratio((wanted & (self.decided == of_events)).sum(1), wanted.sum(1))
 
     def f1(self, *, of_events: bool) -> float:
-        """The harmonic mean of precision and recall."""
+        """The harmonic mean of precision and recall; `of_events` is as in `recall`."""
         wanted = self.truth == of_events
         decided = self.decided == of_events
         return _mean_ratio(2 * (wanted & decided).sum(1), wanted.sum(1) + decided.sum(1))
@@ -152,6 +152,7 @@ class Risks:
         probabilities = self.probabilities[is_counted]
         truth = self.truth[is_counted]
         bins = numpy.linspace(0, 1, BINS + 1)[1:-1].searchsorted(probabilities)
+        # With the weights None, `bincount` counts the predictions.
         sums = (numpy.bincount(bins, weights) for weights in (probabilities, truth, None))
         return [
             (float(probability_sum / count), float(yes_count / count), int(count))

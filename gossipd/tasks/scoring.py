@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
     from gossipd.tasks.risks import Risks
 
-# Words in class names from which the event is guessed. A wrong guess does little harm: outputs name
-# the event wherever it matters, and the job's `data.event` overrides the guess.
+# Words in class names from which the event is guessed. A wrong guess does little harm: the user is
+# shown the event's name wherever it matters, and the job's `data.event` overrides the guess.
 EVENTS = re.compile(
     "1|yes|true|ja|oui|positive|pos|present|died|dead|death|deceased|ill|sick|diseased?|abnormal"
     "|malignant|cancer|tumou?r|case|event|relapse|readmitted|fraud|spam|churn(ed)?|default"
@@ -127,7 +127,7 @@ class Scoring:
         if task.has_classes:
             index = event_of(classes, event)
             return cls(task, event=index, event_name=classes[index] if len(classes) == 2 else event)
-        if task.has_events:
+        if task.has_events:  # survival analysis, whose scores have no scale and no unit
             return cls(task)
         units = {column.get("unit", "") for column in predicted}
         spreads = tuple(float(column.get("spread", 1.0)) for column in predicted)
@@ -177,10 +177,11 @@ class Scoring:
         task = self.task
         y = seen.y
         task_metrics = metrics_of(self.task, seen.width)
-        # In survival analysis, no figure is defined without an event, whose stratum is 1.
+        # Survival analysis has no figures without an event. There, `strata` is 1 for each event.
         if task.has_events and not task.strata(y).any():
             return {}
-        # Only figures that count decisions, such as the accuracy, depend on the threshold.
+        # Figures that count decisions, such as the accuracy, depend on the threshold, and so get
+        # the shifted outputs. All others get the plain ones.
         shifted_outputs = self._shifted_to_threshold(seen.outputs)
         plain_arguments = task.for_metrics(seen.outputs, y, self)
         shifted_arguments = (
@@ -189,7 +190,7 @@ class Scoring:
             else task.for_metrics(shifted_outputs, y, self)
         )
         figures: dict[str, Any] = {}
-        with shared():
+        with shared():  # the metrics reuse one `Risks`
             for name in names:
                 if name == "loss":
                     figures[name] = task.losses(seen.outputs, y).double().mean()

@@ -4,8 +4,8 @@ The model's single output is the score (Cox's model; with a neural network it is
 et al., 2018). Records are compared only within a batch of one site. So each site may have its own
 baseline hazard, as in a Cox model that is stratified by site.
 
-With a `Baseline`, the answers are a hazard ratio and the risks by certain times. Without it, the
-only answer is a relative hazard. `Task` documents the methods.
+With a site's `Baseline` hazard, the answers are a hazard ratio and the risks of the event by
+certain times. Without it, the only answer is a relative hazard. `Task` documents the methods.
 """
 
 from __future__ import annotations
@@ -96,8 +96,8 @@ class Survival(Task):
         return y.new_zeros(width)
 
     def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
-        """Pair each output with the record's event minus the events expected without a model. With
-        these targets, the test in `gossipd.tasks.lead` is a log-rank test.
+        """Pair each score with the record's event minus the events expected if all scores were 0.
+        Testing the correlation of these pairs (`gossipd.tasks.lead`) is then a log-rank test.
         """
         return outputs, (y[:, 1] - log_expected(y.new_zeros(len(y)), y).exp())[:, None]
 
@@ -128,6 +128,7 @@ class Survival(Task):
         import torch
 
         baseline = self._baseline or Baseline(0.0)
+        # The ratio compares with a record whose score is `typical`, the mean at the site.
         ratio = (outputs.double() - baseline.typical).clamp(-MAX_SCORE, MAX_SCORE).exp()
         hazards = ratio * ratio.new_tensor([hazard for _, hazard in baseline.hazards])
         # The risk by a time is 1 − exp(−cumulative hazard).

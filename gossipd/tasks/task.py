@@ -32,8 +32,8 @@ class Task(ABC):
     loss_name: str
     """What a paper calls the loss."""
     main_metric: Literal["accuracy", "loss"] = "loss"
-    """The mean over records by which every release of gossipd can compare models. "accuracy" needs
-    the method `correct`. `main_figure` may prefer a metric, such as the AUROC.
+    """The figure by which all releases of gossipd, also old ones, can compare models. "accuracy"
+    needs the method `correct`. `main_figure` may prefer another figure, such as the AUROC.
     """
     has_classes = False
     """Whether each record has exactly one class. Simulations need that to split data by class, and
@@ -49,7 +49,8 @@ class Task(ABC):
     records have the stratum 1 (see `strata`). A model of such a task is exported with a `baseline`.
     """
     several_columns = ""
-    """Completes "several columns can be predicted if …"; '' if this task cannot do that."""
+    """The end of the sentence "several columns can be predicted if …", for error messages; '' if
+    the task predicts only one column."""
     drafted_rate: float | None = None
     """The learning rate that `gossipd init` writes; None for the default."""
     drafted_penalty = 20.0
@@ -153,7 +154,7 @@ class Task(ABC):
                 (gradient,) = torch.autograd.grad(loss, output)
             output = output.detach()
             tried = output - rate * gradient
-            if loss_of(tried) < loss:
+            if loss_of(tried) < loss:  # take only steps that help, and adapt the rate to that
                 output = tried
                 rate *= 1.5
             else:
@@ -187,8 +188,8 @@ class Task(ABC):
         return None
 
     def with_baseline(self, table: Any) -> Task:
-        """Return a task whose answers use `table`, a result of `baseline` or None. Raises
-        ValueError.
+        """Return a task whose answers use `table`, the JSON from `baseline` or None. Raises
+        ValueError if that is invalid.
         """
         return self
 

@@ -1,7 +1,7 @@
 """The mirrors of one comparison, and the notes that tell the user which files were written.
 
 The comparison's temporary folder has:
-- WAY-N/ownerK: the mirror of owner K in the N-th run of a way;
+- WAY-N/ownerK: the mirror of owner K in the N-th run of a way, such as gossipd-1/owner0;
 - PREPARED: what the first script has downloaded or computed for all owners;
 - ORIGINALS_FOLDER: copies of the user's files that scripts have changed (`originals`).
 """
@@ -24,7 +24,7 @@ from gossipd.trial.originals import ORIGINALS_FOLDER, Originals, changed_files, 
 from gossipd.trial.writes import CLOCK_TICK_S, DELETIONS_LOG, logged_paths
 
 PREPARED = "prepared"
-MAX_NAMED = 5
+MAX_NAMED = 5  # the most files that a note names
 MAX_WATCHED = 100_000  # overflow rule: in a larger folder, the deepest files are not compared
 NO_LINKS = (
     "this system allows no symbolic links here, so all owners and ways run in your folder, and"
@@ -43,7 +43,7 @@ class Mirrors:
         self._run_folder = root
         self.directory = directory.resolve()
         self.script = script.resolve()
-        began_at = time.time() - CLOCK_TICK_S
+        began_at = time.time() - CLOCK_TICK_S  # files that are older than this are the user's
         self.originals = Originals(root / ORIGINALS_FOLDER, self.directory, began_at)
         self._prepared = Mirror(root / PREPARED)
         self._prepared_paths: list[Path] | None = None  # None until the first script has attached
@@ -58,6 +58,8 @@ class Mirrors:
         mirror = Mirror(self._run_folder / f"owner{owner}")
         mirror.add_folder(self.directory)
         mirror.add_folder(self.script if self.script.is_dir() else self.script.parent)
+        # Add the prepared files. `detach` first replaces linked folders above each by real ones, so
+        # that nothing is added to the user's folders.
         for path in self._prepared_paths or ():
             mirror.detach(mirror.place_of(path).parent)
             if not os.path.lexists(mirror.place_of(path)):
@@ -92,7 +94,7 @@ class Mirrors:
             self._prepared_paths.append(original)
             shared = self._prepared.place_of(original)
             shared.parent.mkdir(parents=True, exist_ok=True)
-            if entry in large:
+            if entry in large:  # move it, and mirror it back for the first owner
                 entry.rename(shared)
                 first.add(shared, entry)
             elif entry.is_dir():
@@ -114,6 +116,7 @@ class ComparisonFiles:
         self.root = self._folder if self._can_link() else None  # None: no mirrors are possible
 
     def _can_link(self) -> bool:
+        """Whether symbolic links work, and the folder is on the working directory's drive."""
         link = self._folder / "link"
         with contextlib.suppress(OSError):
             link.symlink_to(Path.cwd(), target_is_directory=True)
@@ -130,6 +133,7 @@ class ComparisonFiles:
             Mirror(root).prune(prepared)
         copies = dict(changed_files(self._folder / ORIGINALS_FOLDER))
         if written := sorted(set(files_in(self._folder)) - set(copies.values())):
+            # Prefer a file from the way "gossipd" as the example.
             example = min(
                 written, key=lambda file: not file.is_relative_to(self._folder / "gossipd-1")
             )
@@ -152,8 +156,8 @@ class ComparisonFiles:
         return notes
 
     def _stamps(self) -> dict[Path, tuple[int, int] | None]:
-        """Return the `stamp_of` each file below the working directory. Tools' folders, virtual
-        environments and this command's own output are left out."""
+        """Return the size and time of each file below the working directory. Hidden folders,
+        caches, virtual environments and this command's stdout and stderr are left out."""
         outputs = [os.fstat(descriptor) for descriptor in (1, 2)]
         stamps: dict[Path, tuple[int, int] | None] = {}
         folders = [Path.cwd()]
@@ -206,6 +210,7 @@ def _is_in_tool_folder(path: Path) -> bool:
 
 
 def _is_loop(folder: Path) -> bool:
+    """Whether a folder is a link to a folder above it, so that a walk would never end."""
     return os.path.islink(folder) and any(
         parent.resolve().is_relative_to(folder.resolve()) for parent in folder.parents
     )

@@ -41,6 +41,7 @@ class Mirror:
 
     def add_folder(self, folder: Path) -> None:
         """Mirror a folder of the user, and link what lies beside and above it."""
+        # An earlier call may have put links where this one needs real folders or copies.
         for level in (*reversed(folder.parents), folder):
             place = self.place_of(level)
             if place.is_symlink():
@@ -58,7 +59,8 @@ class Mirror:
                     _link(entry, entry_place)
 
     def add(self, source: Path, place: Path) -> None:
-        """Mirror a file or folder at a place that does not exist yet."""
+        """Mirror a file or folder at a place that does not exist yet. A folder is only linked if it
+        is large, or if it contains this mirror, which would otherwise be copied into itself."""
         has_many_entries = any(islice(_walk(source), MAX_ENTRIES, None))
         if has_many_entries or self.root.is_relative_to(source):
             _link(source, place)
@@ -70,7 +72,8 @@ class Mirror:
             place.mkdir()
             for entry in _entries(source):
                 _link(entry, place / entry.name)
-        elif os.path.islink(source) and source.readlink().parent == Path():  # as last.pt → 5.pt
+        elif os.path.islink(source) and source.readlink().parent == Path():
+            # A link within one folder, such as last.pt → 5.pt, shall lead to the mirror's file.
             _link(source.readlink(), place)
         elif _is_real_folder(source):
             place.mkdir()
@@ -93,6 +96,7 @@ class Mirror:
         path that leads out is replaced by a mirror or copy of its target. Without `keeps_content`,
         a file's copy is empty."""
         for level in (*reversed(path.parents), path):
+            # Replace only links that lie in the mirror.
             if not level.is_symlink() or not level.parent.resolve().is_relative_to(self.root):
                 continue
             source = level.resolve()
@@ -106,7 +110,7 @@ class Mirror:
                 shutil.copy2(source, unfinished)
             elif source.is_file():
                 unfinished.touch()
-            else:
+            else:  # a broken link, or a device
                 continue
             _put_in_place(unfinished, level)
 
@@ -121,7 +125,8 @@ class Mirror:
                 yield from self.new_entries(entry)
 
     def prune(self, prepared: Mirror) -> None:
-        """Delete the links, and the unchanged copies of the user's files and of `prepared`."""
+        """Delete the links and the unchanged copies. A copy is of a user's file, or of one in
+        `prepared`, which has the downloads that all owners share."""
         for place in reversed([self.root, *_walk(self.root)]):
             original = self.original_of(place)
             sources = original, prepared.place_of(original)

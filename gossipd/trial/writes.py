@@ -1,7 +1,7 @@
 """Watches which files a script writes, from within its process.
 
-Before each change, it detaches the path in the script's mirror. If the path is outside the mirror,
-it keeps a copy of the user's file (`originals`) and logs the path.
+Before each change, it replaces the mirror's links on the path by copies (`Mirror.detach`). If the
+path is outside the mirror, it keeps a copy of the user's file (`originals`) and logs the path.
 
 It sees Python's own functions through an audit hook (PEP 578), `torch.save`, TorchScript and
 safetensors. Other compiled code, and programs that the script starts, write unseen.
@@ -28,8 +28,10 @@ from gossipd.trial.originals import Originals
 WRITES = "GOSSIPD_WRITES"  # the log of the paths written outside a mirror, each ended by \0
 MIRROR = "GOSSIPD_MIRROR"  # the mirror's root
 ORIGINALS = "GOSSIPD_ORIGINALS"  # `Originals.to_text`
-WRITES_LOG = "writes"  # the usual name of that log
-DELETIONS_LOG = "deletions"  # beside it, in the same format
+
+WRITES_LOG = "writes"  # the usual file name of the log in WRITES
+DELETIONS_LOG = "deletions"  # a second log beside it, in the same format
+
 FLAGS_INDEX = 2  # the audit event "open" has the arguments (path, mode, flags)
 WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 # These audit events change their first argument, or its target if it is a link.
@@ -43,8 +45,8 @@ ENTRIES = {
     "os.symlink": [1],
 }
 DELETIONS = ("os.remove", "shutil.rmtree")
-# These may destroy a file's content. `os.utime` does not, but afterwards the file's age no longer
-# shows that it is the user's, so a later write would get no copy.
+# These may destroy a file's content, so the user's file is copied first. `os.utime` is listed
+# because `Originals` knows the user's files by their age, and would not copy this one later.
 OVERWRITES = ("open", "os.truncate", "os.utime", "sqlite3.connect")
 REMOVALS = (*DELETIONS, "os.rename")
 # Databases and memory maps are often opened for writing, but only read. Above this size, such a
@@ -113,6 +115,7 @@ class _Watcher:
             os.register_at_fork(after_in_child=self._begin_process)
 
     def _begin_process(self) -> None:
+        """Make a new lock, because a forked child may inherit one that another thread holds."""
         self._lock = threading.RLock()
         self._is_busy = False  # true in `on_event`, whose own work causes events too
 
@@ -133,6 +136,7 @@ class _Watcher:
                 self._is_busy = False
 
     def _before_change(self, event: str, path: Path, arguments: tuple[Any, ...]) -> None:
+        """Detach the path. If it is outside the mirror, copy the user's files, and log the path."""
         if "__pycache__" in path.parts or (event == "os.mkdir" and path.exists()):
             return
         if self._mirror is not None:
@@ -141,7 +145,7 @@ class _Watcher:
             self._mirror.detach(changed, keeps_content=not truncates)
             if event == "os.link":  # a write to the new name would change the old one
                 self._mirror.detach(Path(os.fsdecode(arguments[0])).absolute())
-        path = path.parent.resolve() / path.name
+        path = path.parent.resolve() / path.name  # if the last name is a link, it is not followed
         if self._mirror is not None and path.is_relative_to(self._mirror.root):
             return
         if self._originals is not None:
