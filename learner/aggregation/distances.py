@@ -25,10 +25,10 @@ from torch import Tensor
 
 # 20 rows of 2**12 doubles are 640 KiB, which fit into the L2 cache.
 CHUNK_COLUMNS = 1 << 12
-# For differences in float32: 20 rows are 1.25 MiB.
+# The columns in a chunk of `norms` and `exact_norm`: 20 rows of float32 are 1.25 MiB.
 FLOAT32_COLUMNS = 1 << 14
-# The rounding error is about 1e-16 · ‖x_i − r‖²; squared distances a million times smaller than
-# ‖x_i − r‖² still have ten correct digits.
+# ‖x_i − r‖² may be this many times as large as a typical squared distance between rows. The
+# rounding error is about 1e-16 · ‖x_i − r‖², so such a distance still has ten correct digits.
 RESOLUTION = 1e6
 
 
@@ -93,8 +93,8 @@ def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
                 torch.sub(vectors[:, columns], point[columns], out=differences)
                 squares += torch.linalg.vector_norm(differences, dim=1).double().square_()
         lengths = squares.sqrt_()
-    # The squares above were float32, which holds only 1e-38 to 1e38. So compute extreme lengths
-    # again in float64. A row that equals `point` really has the length 0.
+    # For speed, the squares above were float32, which holds only 1e-38 to 1e38. So compute extreme
+    # lengths again in float64. A row that equals `point` really has the length 0.
     doubtful = ~((lengths > 1e-15) & (lengths < 1e18))
     for index in doubtful.nonzero().flatten().tolist():
         if point is None or not torch.equal(vectors[index], point):

@@ -25,11 +25,11 @@ from learner.aggregation.distances import (
 )
 from learner.errors import LearnerError
 
-# The smallest distance to divide by; it matters only with nu = 0.
+# The smallest distance by which `GeometricMedian` divides; it matters only with nu = 0.
 MIN_DISTANCE = 1e-150
-# For this many steps, `CAF` takes its max τ over all vectors, as ByzFL does. One very distant
-# vector can then keep the other weights from falling, even when its own weight is 0. So later steps
-# leave out vectors of weight 0. Each of them sets one more weight to 0, which ends the loop.
+# For this many steps, `CAF` takes max τ (see its formula) over all vectors, as ByzFL does. One very
+# distant vector can then keep the other weights from falling, even when its own weight is 0. So
+# later steps leave out vectors of weight 0. Each such step sets a weight to 0, so the loop ends.
 STEPS_OVER_ALL = 64
 
 
@@ -83,9 +83,10 @@ class CenteredClipping(Aggregator):
     def of(self, vectors: Tensor, round: int) -> Tensor:
         count = len(vectors)
         start = self._start(vectors.shape[1])
-        # The weights of the vectors, then that of m.
+        # v is kept as weights: one for each vector, and a last one for m.
         weights = torch.zeros(count + 1, dtype=torch.float64)
         weights[-1] = 1
+        # The lengths are ‖x_i − v‖. Only steps after the first need the costlier inner products.
         lengths = norms(vectors, None if self.m is None else start)
         products = gram(vectors, point=start).products if self.L > 1 else torch.empty(0)
         for step in range(self.L):
@@ -149,6 +150,7 @@ class CAF(Aggregator):
 
 
 def _less_trust(trust: Tensor, taus: Tensor, *, over_all: bool) -> Tensor:
+    """Return c_i (1 − τ_i/max τ), at least 0. STEPS_OVER_ALL explains `over_all`."""
     max_tau = taus.max() if over_all else taus[trust > 0].max()
     return trust * (1 - taus / max_tau).clamp(min=0)
 
@@ -163,7 +165,7 @@ def _power_step(
     row's τ_i = ⟨x_i − μ, u/‖u‖⟩².
     """
     along = projections(rows, direction, matrix.reference) / exact_norm(direction)
-    # u = Σ shares_i (x_i − μ), where the direction is scaled to length 1.
+    # along_i − weights @ along = ⟨x_i − μ, direction⟩ at length 1. So u = Σ shares_i (x_i − μ).
     shares = weights * (along - weights @ along)
     with_mean = matrix.products @ weights  # each row's inner product with μ
     # centred[i, j] = ⟨x_i − μ, x_j − μ⟩

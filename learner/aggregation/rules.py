@@ -47,6 +47,7 @@ class Mixture:
 # Called with own [m], received [k, m], k weights whose sum is below 1, and the round.
 Rule = Callable[[Tensor, Tensor, Sequence[float], int], Mixture]
 
+# These rules change the neighbours' weights according to their distances from the own message.
 REWEIGHINGS: dict[str, Reweighing] = {
     "nna": reweighing.nearest,
     "monna": reweighing.monna,
@@ -73,7 +74,7 @@ def rule_of(job: Job) -> Rule:
 
 
 def mean(own: Tensor, received: Tensor, weights: Sequence[float], round: int) -> Mixture:
-    """W's row: (1 − Σw)·own + Σ w_j·received_j."""
+    """The plain rule, with this peer's row w of W: (1 − Σw)·own + Σ w_j·received_j."""
     mixed = weighted_mean(own, received, 1 - math.fsum(weights), weights)
     return Mixture(mixed, tuple(weights))
 
@@ -88,8 +89,8 @@ def average_of(
     """Compute the initial model of a joining peer, float32 [d], from its neighbours' models [n, d].
 
     Without a robust rule, this is the mean with the weights `worths`. The neighbours claim these
-    weights themselves, so with a robust rule it is the unweighted trimmed mean. That lowers b by
-    the number of bad models already `caught`, and raises TooFew (job) for 2b models or fewer.
+    weights themselves, so with a robust rule it is the unweighted trimmed mean. Its f is b minus
+    `caught`, the number of bad models already left out. Raises TooFew (job) unless n > 2f.
     """
     if settings.active:
         return TrMean(max(0, settings.liars - caught))(models)
@@ -118,6 +119,7 @@ def _load_users_rule(settings: Robust) -> Rule:
         function = partial(code, **settings.options)
 
     def rule(own: Tensor, received: Tensor, weights: Sequence[float], round: int) -> Mixture:
+        # As in `_aggregating`, an aggregator needs an honest majority among the messages.
         is_outnumbered = takes_all and len(received) < 2 * settings.liars
         if not len(received) or is_outnumbered:
             return _keep_own(own, received, round)
@@ -203,7 +205,7 @@ def _aggregating(settings: Robust) -> Rule:
             aggregate = TrMean(settings.liars)
         case "median":
             aggregate = Median()
-        case _:
+        case _:  # the job describes the aggregators by ByzFL's dictionaries
             info = settings.aggregator_info
             pre_aggregators = settings.pre_agg_list
             aggregate = robust_aggregator(info, pre_aggregators, f=settings.liars)

@@ -117,7 +117,7 @@ class SMEA(Aggregator):
 
     The spread of a subset is the largest eigenvalue of its Σ (x − μ)(x − μ)ᵀ. Tolerates
     f < n/2 (Allouah, Guerraoui, Gupta, Pinot and Stephan, "On the privacy-robustness-utility
-    trilemma in distributed learning", ICML 2023). Here the eigenvalues are exact; byzfl takes one
+    trilemma in distributed learning", ICML 2023). Here the eigenvalues are exact; ByzFL takes one
     step of power iteration from a random vector.
     """
 
@@ -171,9 +171,10 @@ def coverable(far: list[int], alive: int, budget: int) -> bool:
     # its rows, so there are sum(degrees) / 2 pairs.
     degrees = [(far[row] & alive).bit_count() for row in _rows_in(alive)]
     max_degree = max(degrees, default=0)
-    # Two cases need no search. If no degree exceeds 1, each pair needs its own removal. And one
-    # removal resolves at most `max_degree` pairs, so with more than budget · max_degree pairs, the
-    # answer is no. The comparison below is right in both cases.
+    # Two cases need no search, and in both the answer is whether pairs ≤ budget:
+    # - no degree exceeds 1. Then each pair needs its own removal;
+    # - there are more than budget · max_degree pairs. Then the answer is no, because one removal
+    #   resolves at most `max_degree` pairs.
     if max_degree <= 1 or sum(degrees) > 2 * budget * max_degree:
         return sum(degrees) <= 2 * budget
     # Take the row with the most far pairs. Either it is removed, or all rows far from it are.
@@ -191,7 +192,7 @@ def least_spread(products: Tensor, squares: Tensor, f: int) -> list[int]:
     `products` are inner products relative to any point, `squares` squared distances, both [n, n].
     """
     size = len(squares) - f
-    # Get an upper bound from n good guesses: each row with its nearest rows.
+    # Get an upper bound of the least spread from n likely subsets: each row with its nearest rows.
     first_guesses = squares.argsort(dim=1, stable=True)[:, :size].sort(1).values
     known_spread = float(_spreads(products, first_guesses).min()) * (1 + EQUAL)
     best_spread = math.inf
@@ -244,7 +245,7 @@ def _first_close_subset(far: list[int], row_count: int, f: int) -> list[int]:
             else:
                 alive = alive & ~(1 << row)
                 budget = budget - 1
-    return list(islice(_rows_in(alive), row_count - f))
+    return list(islice(_rows_in(alive), row_count - f))  # more are alive if some budget is left
 
 
 def _close_subsets(far: list[int], row_count: int, f: int) -> Iterator[list[int]]:

@@ -30,11 +30,11 @@ class Consensus(Algorithm):
 
     def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
         super().__init__(trainer, settings)
-        # The job's checks miss this case if a user's class is derived from this one.
+        # The job's checks refuse this too, but not for a user's class that derives from this one.
         if settings.algorithm.contraction and settings.gossip.sends_changes:
             reason = "algorithm.contraction needs every round's whole message"
             raise LearnerError("job", Message(reason, 'leave it out, or set gossip.wire = "int8"'))
-        if is_built_in(self):
+        if is_built_in(self):  # a user's class may do more in `local` and `mix`
             self.only_averages = not settings.algorithm.contraction
             self._trains = False
 
@@ -94,10 +94,11 @@ class DPSGD(Algorithm):
         return torch.cat([self.x, quality], dim=1)
 
     def weigh(self, weights: Tensor, scalars: Tensor) -> Tensor:
-        scaled = weights * scalars[:, 0].clamp_min(1e-12)
+        scaled = weights * scalars[:, 0].clamp_min(1e-12)  # the quality; the sum must not be 0
         return scaled / scaled.sum(dim=1, keepdim=True)
 
     def mix(self, mixed: Tensor) -> None:
+        # Cut off the quality, which may follow the model's values.
         self.put_fragment(self.models(mixed)[:, : self.fragments.values])
 
 

@@ -55,14 +55,14 @@ class Algorithm(abc.ABC):
     scalars: tuple[str, ...] = ()
     # Whether `weigh` computes the mixing weights from the scalars.
     reweighs = False
-    # Whether `mix` replaces the model by the mixed one, the first vector. Then async peers can
-    # exchange the difference of models that were sent earlier, which preserves their sum. Other
-    # messages are averaged as they were sent.
+    # Whether the first vector is the model, and `mix` replaces the model by the mixed one. Then an
+    # async exchange can add the difference of two models that were sent earlier, which preserves
+    # the models' sum. Other messages are averaged as they were sent.
     takes_over = False
     # Whether `local` changes the models only by `trainer.run`, and `mix` gets and changes only the
     # part that was exchanged. Other algorithms get whole messages.
     only_averages = False
-    # The caller sets this for rounds by the clock.
+    # For rounds by the clock, the caller sets this. It decides how many steps a round has.
     clock: RoundClock | None = None
     _trains = True  # False if `local` does not change the models
 
@@ -72,7 +72,7 @@ class Algorithm(abc.ABC):
         self.memory: Memory = {}
         self.traits = settings.traits
         self._round = 1  # the round of the last message
-        self.__message: Tensor | None = None
+        self.__message: Tensor | None = None  # the whole last message, if `receive` needs it
 
     @abc.abstractmethod
     def local(self, round: int) -> Tensor:
@@ -88,8 +88,8 @@ class Algorithm(abc.ABC):
         method_name = f"{type(self).__name__}.local"
         dtype = str(self.x.dtype)
         check_tensor(message, shape=(len(self.x), part.size), who=method_name, wanted=dtype)
-        # `part.size` is the length of the whole message, and `part.values` of what is sent. If
-        # `mix` needs whole messages, keep this one, so that `receive` can fill in the rest.
+        # `part.size` is the length of the whole message, and `part.values` of what is sent. If only
+        # a part is sent but `mix` needs whole messages, `receive` takes the rest from this one.
         mix_takes_part = self.only_averages and part.values < part.size
         self.__message = None if part.is_whole or mix_takes_part else self.__unshared(message)
         taken = message.cpu() if part.is_whole else take_to_cpu(message, part.ranges)
@@ -169,7 +169,7 @@ class Algorithm(abc.ABC):
             return
         for _ in self.clock.steps():
             self.trainer.run(1)
-        self.clock.normalise()
+        self.clock.normalise()  # scales the update to the effective steps
 
     # Helpers for subclasses.
 
@@ -186,7 +186,8 @@ class Algorithm(abc.ABC):
     def part(self, round: int) -> SentValues:
         """Describe the part of a message that this round exchanges."""
         # A ROUND field is averaged as it was sent. For a STATE field, differences may be sent (see
-        # `takes_over`). An accelerated consensus changes the mixed model further, so it is ROUND.
+        # `takes_over`). With `algorithm.contraction`, `mix` goes beyond the mixed model, so there
+        # the model stays a ROUND field. The scalars are `exact`: they are never rounded.
         fields = [Field(name, Kind.ROUND) for name in self.exchanged]
         if self.takes_over and not self.settings.accelerates:
             fields[0] = Field(fields[0].name, Kind.STATE)
@@ -212,13 +213,14 @@ class Algorithm(abc.ABC):
         )
 
     def take_fragment(self, round: int) -> Tensor:
-        """Return the whole models as the result of `local`, float32 [n, d]. A user's class gets a
-        copy. `message` cuts out the round's fragment later.
+        """Return the whole models as the result of `local`, float32 [n, d]. Despite this method's
+        name, it is `message` that cuts out the round's fragment.
         """
         self._round = round
         return self._as_result()
 
     def _as_result(self) -> Tensor:
+        """Return the models for `local` to return. A user's class gets a copy."""
         return self.x if is_built_in(self) else self.x.clone()
 
     def put_fragment(self, mixed: Tensor) -> None:
@@ -291,7 +293,8 @@ class Algorithm(abc.ABC):
         memory = dict(self.memory)
         failed_local_keeps_models = self.trainer.fails_unchanged or not self._trains
         # With `only_averages`, `mix` changes only the memory and the exchanged values. A `local` is
-        # undone only if it fails. If that keeps the models, only the memory has to be put back.
+        # undone only after it has failed. If a failure leaves the models unchanged, only the memory
+        # has to be put back.
         is_partial_copy_enough = self.only_averages and (mixes or failed_local_keeps_models)
         if not is_partial_copy_enough:
             return partial(self.restore, self.state())

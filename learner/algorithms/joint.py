@@ -13,7 +13,7 @@ describes. Compare SparseLoCo (Sarfi et al., 2025) and SCAFCOM (Huang, Li & Li, 
 Compiled kernels do the arithmetic, on one `Block` of the w exchanged weights at a time.
 
 Rules kept here:
-- z, the momentum and its factors follow from the messages alone. So every member computes them,
+- z, the momentum and its factor beta follow from the messages alone. So every member computes them,
   even a member without a gradient of its own;
 - all members must get the same bits. So these computations avoid operations that only some
   processors fuse, such as multiply-add. As a safeguard, the members compare their references
@@ -48,7 +48,7 @@ from learner.training.local_training import CORRECTION_DTYPE
 T = TypeVar("T")
 # The name of the joint weights z in the algorithm's memory, float32 [1, w].
 START = "start"
-# The entries of `scaffold`'s memory that come from its own steps. The rest of the memory must
+# The entries of `scaffold`'s memory that come from this peer's own steps. The rest must
 # be the same at all members. `learner.algorithms.scaffold` lists all entries.
 OWN = ("correction", "capped", "norm", "scaling")
 NO_CAP = 0.0  # for `kernels.correct`
@@ -79,10 +79,10 @@ class JointMean(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """z + beta · momentum."""
+    """The reference r = z + beta · momentum. The second term is the lookahead."""
 
-    start: Floats
-    momentum: Halves | None
+    start: Floats  # z
+    momentum: Halves | None  # the bits of bfloat16 values; None if beta is 0
     beta: float
 
     def terms(self, block: Block) -> tuple[Floats, Halves, float]:
@@ -96,7 +96,7 @@ class Reference:
 
 
 def digest_of(memory: Memory) -> str:
-    """Hash what the reference is computed from. This needs no kernel."""
+    """Hash the terms of the reference, so that no kernel has to compute r itself."""
     digest = xxhash.xxh3_64()
     for name in (START, "beta", "momentum") if float(memory.get("beta", 0.0)) else (START,):
         digest.update(memory[name].view(torch.uint8).numpy().data)
@@ -137,6 +137,7 @@ class JointRound(Round):
         """Give the trainer its next model. Call `then` with each block of the mean weights while
         that is in the cache, and return the results of these calls."""
         trainer = self.algorithm.trainer
+        # `own` has views of `rows`, so `mean.mix` writes the next weights into `rows`.
         rows = [trainer.x[:, part].cpu() for part in self.weight_ranges]
         own = self.blocks.views(*rows)
         results = self.blocks.map(lambda block: then(block, mean.mix(block, own[block.index])))
@@ -163,8 +164,8 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         """Take the members' common `state`, and keep this peer's own entries."""
         memory = self.algorithm.memory
         own = {name: memory[name] for name in (*OWN, *OF_THE_MESSAGE, "round") if name in memory}
-        # This peer's gradients have shrunk while it trained alone. Compared with their norm, the
-        # next gradient could be rejected as too large.
+        # `scaffold` rejects a gradient that is far above the earlier ones' "norm". These may have
+        # shrunk while this peer trained alone, so forget that norm.
         own.pop("norm", None)
         memory = {"beta": torch.zeros(1, 1, dtype=CORRECTION_DTYPE)} | own | state
         for name in HISTORY:  # `ScaffoldRound` needs both the correction and the momentum
@@ -184,7 +185,8 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
 
 
 class _CompiledPasses:
-    """The `Passes` for a `JointMean`. They also move z."""
+    """The two passes over the weights that `ScaffoldRound.update` runs, for a `JointMean`.
+    `scaffold_passes.Passes` documents the methods."""
 
     def __init__(self, round: JointScaffoldRound, mean: JointMean) -> None:
         self.tracker_count: int | None = mean.tracker_count
@@ -215,6 +217,8 @@ class _CompiledPasses:
         tracker_share = float(share)
 
         def update_block(block: Block, mixed: Floats) -> tuple[float, float, float]:
+            """Set the momentum to mixed − z, and z to `mixed`. Then update the correction, and
+            return the sums with which `Gains` compares it with the old one."""
             kernels.move(start[block.part], momentum[block.part], mixed)
             sent_tracker = self._mean.own_tracker(block)
             return kernels.correct(
@@ -239,7 +243,8 @@ class _CompiledPasses:
 
 
 def _contiguous(vector: NDArray[Any], block: Block) -> NDArray[Any]:
-    """Read a block of a vector that may be a view of a single zero."""
+    """Return a block as the contiguous array that kernels need. To save memory, a vector of zeros
+    may be a broadcast view of one zero."""
     return numpy.ascontiguousarray(vector[block.part])
 
 

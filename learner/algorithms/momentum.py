@@ -11,8 +11,8 @@ from torch import Tensor
 from learner.algorithms.base import Algorithm, Memory, mixing_device
 from learner.model.fragments import replaced, take
 
-# The keys in the memory of `QGDSGDm`. Only m is always there. The next three exist from the first
-# step after an exchange until the whole model has been exchanged again.
+# The keys in the memory of `QGDSGDm`, whose docstring has the symbols. m is always there. The other
+# three exist from the first step after an exchange until the whole model is exchanged again.
 GLOBAL_MOMENTUM = "momentum"  # m
 LOCAL_MOMENTUM = "local"  # m̂; while it is absent, it equals m
 MODEL_BEFORE = "before"  # the model after its last exchange
@@ -58,7 +58,7 @@ class QGDSGDm(Algorithm):
         else:
             for _ in self.clock.steps():
                 self._step()
-            # The change is rescaled to `counted` steps, so the sum of η must be theirs too.
+            # The clock rescales the change to `counted` steps, so sum η over that many steps too.
             self.clock.normalise(momentum)
             lr_sum = self.clock.counted * self.trainer.lr
             self.memory |= {LR_SUMS: momentum.new_full((len(self.x), 1), lr_sum)}
@@ -102,7 +102,7 @@ class QGDSGDm(Algorithm):
         sent = self.x.to(device, copy=True)
         # An exchange of the whole model restarts m̂ from m. With fragments, most of m̂ goes on.
         start = memory[GLOBAL_MOMENTUM if self.fragments.count == 1 else LOCAL_MOMENTUM]
-        # It is copied, because a checkpoint must not have one tensor under two keys.
+        # `start` is cloned, because a checkpoint must not have one tensor under two keys.
         self.memory = {**memory, LOCAL_MOMENTUM: start.clone()}
         lr_sum = 0.0
         factor_in_momentum = 1.0
@@ -115,13 +115,14 @@ class QGDSGDm(Algorithm):
         factors = sent.new_tensor([lr_sum, factor_in_momentum, factor_in_x])
         # `mix` needs the memory from before these steps, so their results get keys of their own.
         self.memory = memory | {
-            "ahead.start": start.clone(),
-            "ahead.local": self.memory[LOCAL_MOMENTUM].to(device),
+            "ahead.start": start.clone(),  # m̂ before the steps
+            "ahead.local": self.memory[LOCAL_MOMENTUM].to(device),  # m̂ after them
             "ahead.change": self.x.to(device) - sent,
             "ahead.factors": factors.repeat(len(sent), 1),
         }
 
     def _pop_ahead(self) -> Memory:
+        """Take the results of `steps_ahead` out of the memory; empty if there are none."""
         ahead = {key: kept for key, kept in self.memory.items() if key.startswith("ahead.")}
         self.memory = {key: kept for key, kept in self.memory.items() if key not in ahead}
         return ahead
@@ -194,7 +195,8 @@ class DSquared(Algorithm):
         if "before" in self.memory:
             sent = sent + x - self.memory["before"] + self.memory["step"]
         sent = self.with_own_buffers(sent)
-        # `before` and `step` change only in `mix`, so that `local` can be repeated after a failure.
+        # "before" is x_{t−1}, and "step" is ηg_{t−1}. Only `mix` replaces them by "now" and
+        # "now_step", so that `local` can be repeated after a failure.
         self.memory = {**self.memory, "now": x, "now_step": step, "sent": sent}
         return sent.clone()
 

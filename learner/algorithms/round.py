@@ -28,7 +28,7 @@ from learner.training.local_training import LocalTraining, RunsAhead
 
 @runtime_checkable
 class OwnStepsAhead(Protocol):
-    """An algorithm whose steps are not those of the job's optimizer."""
+    """An algorithm that takes the steps of `training.delay` itself, without the job's optimizer."""
 
     def steps_ahead(self, steps: int) -> None:
         """Take the first `steps` steps of the next round. `mix` has not been called yet."""
@@ -45,7 +45,7 @@ class Round:
     def weight_count(self) -> int:
         """How many weights are exchanged, without the averaged buffers."""
         fragments = self.algorithm.fragments
-        return fragments.values - fragments.exact
+        return fragments.values - fragments.exact  # `exact` counts the buffers' values
 
     @cached_property
     def weight_ranges(self) -> Ranges:
@@ -75,7 +75,7 @@ class Round:
         `apply`.
 
         If `copy` is false, the messages may be the models themselves. `span` is the number of
-        rounds that the steps cover, of which `round` is the last.
+        rounds in the turn, of which `round` is the last; only `ScaffoldRound` needs it.
         """
         if copy or not is_built_in(self.algorithm):  # a user's class may not know `copy`
             return self.algorithm.message(round)
@@ -92,6 +92,7 @@ class Round:
     def apply(self, mixed: Vector) -> None:
         """Update the models from W @ messages."""
         algorithm = self.algorithm
+        # Compute a vector's pieces straight into the model, which saves a copy of it.
         if self._writes_over_model and not isinstance(mixed, Tensor):
             mixed = write(mixed, algorithm.x[0])
         algorithm.receive(self._whole(mixed))
@@ -111,7 +112,7 @@ class Round:
 
     def savepoint(self, sent: Vector) -> Callable[[], None]:
         """Return a function that undoes `apply` for a single peer. `sent` is the peer's message. If
-        the message is the model itself, the undo needs no other copy of the model.
+        that has exactly the model's values, the undo needs no other copy of the model.
         """
         algorithm = self.algorithm
         if not self._writes_over_model:

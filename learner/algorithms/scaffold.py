@@ -64,11 +64,11 @@ from learner.training.local_training import (
     ScalesSteps,
 )
 
-SAMPLE_VALUES = 1 << 15  # `judge_model` and `_has_partner` read at most so many weights
+SAMPLE_VALUES = 1 << 15  # the most weights in a `sample_of`, on which the checks are computed
 # A norm is "far above" another norm if it is this many times as large. A guess: healthy norms vary
 # less.
 MAX_JUMP = 10.0
-# A mean gradient's norm is compared with the last one, whose stored value grows by at most this
+# A mean gradient's norm is compared with a stored norm, which follows it but grows by at most this
 # factor a round. So a lasting rise is accepted after some rounds, but a short one is not.
 MAX_GROWTH = 2.0
 MAX_AGE = 2  # the rounds for which a correction stays valid, so that it outlasts one missed round
@@ -83,7 +83,8 @@ TINY = torch.finfo(torch.float32).tiny  # added to avoid log(0) and division by 
 # - "correction": c, before the cap and the gain;
 # - "momentum": the move of the mixed model in the last round.
 # The other entries are:
-# - "capped", [n, trained]: c after the cap and the gain, which the steps add to their gradients;
+# - "capped", [n, trained]: c after the cap and the gain, which the steps add to their gradients.
+#   `trained` also counts the weights that are not exchanged;
 # - "beta", bfloat16 [n, 1]. Its few bits hide most rounding differences between processors;
 # - "scaling", [1, 4]: the next turn's `Scaling`, with the index of its kind;
 # - "norm", [n, 1]: the norm with which the next mean gradient is compared;
@@ -100,8 +101,8 @@ OF_THE_MESSAGE = ("gradient", "has_tracker", "tracker")
 class Scaffold(Algorithm):
     """The algorithm with the methods that users may override. `ScaffoldRound` does the work.
 
-    Only a user's subclass is run through `local` and `mix`, which build whole messages and new
-    tensors (see `round_of`).
+    Only a user's subclass is run through `local` and `mix` (see `round_of`). These build whole
+    messages and new tensors, and so need more memory.
     """
 
     exchanged = ("model", "gradient")  # "gradient" is the tracker t
@@ -191,9 +192,11 @@ class ScaffoldRound(Round):
         self._corrector.correct_by(self._correction())
         if isinstance(algorithm.trainer, ScalesSteps):
             algorithm.trainer.scaling = scaling_in(algorithm.memory)
-        algorithm._take_steps()  # noqa: SLF001 (derived classes may use any public name)
+        # The method is private because a public name could clash with one in a user's class.
+        algorithm._take_steps()  # noqa: SLF001
         gradient = self._corrector.take_mean_gradient()
 
+        # A `Chain` concatenates vectors without a copy. It takes pairs (length, vector).
         model = [(part.stop - part.start, algorithm.x[:, part].cpu()) for part in self._ranges]
         if gradient is None:
             # There was no step, or its gradients are not known. Send the model, followed by zeros.
@@ -299,7 +302,7 @@ class ScaffoldRound(Round):
         algorithm.memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
 
     def update(self, passes: Passes) -> None:
-        """Run the two passes, and choose the next turn's beta, gains and scaling.
+        """Run two passes over the weights, and choose the next turn's beta, gains and scaling.
 
         The first pass stores the mean tracker, which estimates all peers' mean gradient. The second
         mixes the model, and updates the correction and the momentum.
@@ -308,11 +311,15 @@ class ScaffoldRound(Round):
         memory = algorithm.memory
         trainer = algorithm.trainer
         has_tracker = memory.get("has_tracker", torch.zeros(len(trainer), 1)).cpu()
-        tracker_share = passes.scalar(HAS_GRADIENT)
+        tracker_share = passes.scalar(HAS_GRADIENT)  # the mixing weight of peers with a tracker
+
+        # 1. The first pass. Its mean is usable if it has a partner's tracker, and no huge one.
         mean_tracker, is_plausible = self._store_mean_tracker(passes)
         mean_gradient = sample_of(self._weights_in(mean_tracker))
         has_partner = self._has_partner(passes, mean_gradient, tracker_share)
         is_usable = is_plausible & has_partner
+
+        # 2. Choose beta. The verdict also has the cosine of the last two mean gradients.
         verdict = judge_model(
             memory,
             start=sample_of(memory["start"]),
@@ -325,7 +332,7 @@ class ScaffoldRound(Round):
         is_sgd = scaling.kind == SGD
         beta = torch.full_like(verdict.beta, MAX_BETA) if is_sgd else verdict.beta
 
-        # A peer without a tracker, or without a usable mean, only lets its correction decay.
+        # 3. The second pass. Without an own tracker or a usable mean, the correction only decays.
         uses_mean = is_usable * has_tracker
         if not uses_mean.all():
             mean_tracker.masked_fill_(uses_mean == 0, 0.0)
@@ -339,7 +346,8 @@ class ScaffoldRound(Round):
         gains = passes.update(vectors, tracker_share * uses_mean, is_capped=not is_sgd)
         self._apply_gains(history["capped"], gains, has_partner)
 
-        # True if this peer has a tracker (1), but a partner has none (the share is below 1).
+        # 4. Store the results. A round is incomplete if this peer has a tracker (1), but a partner
+        # has none (the share is below 1).
         is_incomplete = bool(has_tracker[0] > tracker_share[0] + SHARE_ERROR)
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
         algorithm.memory = without(memory, *OF_THE_MESSAGE) | history | verdict.memory
@@ -366,7 +374,7 @@ class ScaffoldRound(Round):
         """Whether the mean has the tracker of another peer, [n, 1]. `mean_gradient` is a sample."""
         if passes.tracker_count is not None:
             return torch.tensor([[passes.tracker_count > 1]])
-        # Without a partner, the mean is just the own tracker times its mixing weight.
+        # Only the mean is known. Without a partner, it is the own tracker times its mixing weight.
         own = KEPT * sample_of(self._history()["correction"]) + sample_of(self._gradient())
         change = (mean_gradient - tracker_share * own).norm(dim=1, keepdim=True)
         has_partner: Tensor = change > ALONE * mean_gradient.norm(dim=1, keepdim=True)
@@ -427,8 +435,8 @@ class ScaffoldRound(Round):
         return take_to_cpu(self.algorithm.x, self.weight_ranges)
 
     def _history(self) -> Memory:
-        """Return the tensors of HISTORY, for reading. Before the first exchange, each is a view of
-        its single initial value, which needs no space.
+        """Return the tensors of HISTORY, for reading. Before the first exchange, each is a
+        broadcast view of one zero, which needs no space.
         """
         memory = self.algorithm.memory
         if "correction" in memory:
@@ -441,8 +449,7 @@ class ScaffoldRound(Round):
         """Return the tensors that `apply` changes in place."""
         history = self._history()
         capped = self._corrector.correction_buffers().gradient
-        # Copy the tensors if the old ones must stay as they are, or if they are still views of a
-        # single initial value, which cannot be written.
+        # Copy the tensors if the old ones must stay as they are, or are still views of one zero.
         are_initial_views = "correction" not in self.algorithm.memory
         if not self._in_place or are_initial_views:
             history = {

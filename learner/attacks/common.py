@@ -26,11 +26,12 @@ OPTIMAL_TRIES = 20
 class Common(abc.ABC):
     """An attack that sends the same message to all victims."""
 
-    varies: ClassVar[bool] = False
+    varies: ClassVar[bool] = False  # whether each attacker forges another message
 
     @abc.abstractmethod
     def __call__(self, honest: Tensor, *, round: int = 0, attacker: int = 0) -> Tensor:
-        """The forged message, float32 [m], from the honest messages, float32 [h, m]."""
+        """The forged message, float32 [m], from the honest messages, float32 [h, m]. `round` and
+        the number of the `attacker` seed random attacks."""
 
     def forge(self, known: Knowledge) -> Tensor:
         """Return the same message for each victim, float32 [v, m]."""
