@@ -41,12 +41,11 @@ Rows = Sequence[Sequence[Fraction]]
 def allocate(
     available: Sequence[int], ratios: Sequence[Sequence[float]], fractions: Sequence[float]
 ) -> Counts:
-    """Return the counts, int64 [parts, classes]. `available` has the number of samples in each
-    class. Part p gets the fraction f_p of all n samples, with the class ratios of its row, in any
-    scale.
+    """Return the counts, int64 [parts, classes]. `available` has each class's number of samples.
 
-    Without `fractions`, the parts have equal sizes. Raises LearnerError (data) if a class has no
-    ratio or too few samples.
+    Part p gets the fraction f_p = `fractions[p]` of all n samples; if `fractions` is empty, the
+    parts have equal sizes. `ratios[p]` has its class ratios, which need not sum to 1. Raises
+    LearnerError (data) if a class has no ratio or too few samples.
     """
     proportions, size_fractions = _request(len(available), ratios, fractions)
     for sizes in _sizes([fraction * sum(available) for fraction in size_fractions], sum(available)):
@@ -112,7 +111,7 @@ def _sizes(wanted: list[Fraction], samples: int) -> Iterator[list[int]]:
     """Yield the lists of part sizes to try, given the unrounded sizes `wanted`.
 
     If the parts want all samples, the first list rounds the largest remainders up, so that no
-    sample stays unused. The last list rounds every size down.
+    sample stays unused. That may exceed a class, so the last list rounds every size down.
     """
     floors = [int(size + TOLERANCE) for size in wanted]
     if sum(wanted) >= samples * (1 - TOLERANCE):
@@ -124,7 +123,7 @@ def _sizes(wanted: list[Fraction], samples: int) -> Iterator[list[int]]:
 
 
 def _exceeded(exact: Rows, available: Sequence[int]) -> dict[int, Fraction]:
-    """The classes with fewer samples than requested, and the requested number."""
+    """Return the number of requested samples for each class that the unrounded counts exceed."""
     totals = [sum(column, Fraction()) for column in zip(*exact, strict=True)]
     return {
         label: needed
@@ -220,6 +219,6 @@ def _too_few(
 def _rounded_down(value: Fraction) -> str:
     """A number in (0, 1], rounded down to four significant digits."""
     step = Fraction(1, 10**4)
-    while value < 1000 * step:
+    while value < 1000 * step:  # `step` becomes the value of the fourth significant digit
         step /= 10
     return f"{float(value // step * step):.4g}"

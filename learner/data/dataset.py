@@ -64,7 +64,7 @@ class Dataset:
     normal: tuple[float, float] | None = None
     """The mean and the deviation with which pixels from 0 to 1 were normalised."""
     have_pixels: bool = False
-    """Whether the images had values up to 255, which were scaled to [0, 1]."""
+    """Whether images that were not uint8 had values up to 255, which were scaled to [0, 1]."""
     messages: tuple[Message, ...] = ()
     """What the owner should know about the data."""
     preparation: int = UNNAMED
@@ -93,8 +93,7 @@ class Dataset:
     records: Records | None = field(default=None, compare=False, repr=False)
     """The digests of all records. They stay on this machine too."""
     changed: str = ""
-    """How the data differ from those that the run has read last, for the owner; '' if they do
-    not."""
+    """A note on how the data have changed since the run last read them; '' if they have not."""
     missing: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     """For each input column of a table: its empty cells in training rows, and in held-out rows."""
     rows_without_target: int = 0  # the rows of a table that were dropped for lack of a target
@@ -105,12 +104,10 @@ class Dataset:
     site: str = ""
     """The site of these records, if it has its own intercept or baseline hazard; else ''."""
     site_without_intercept: str = ""
-    """The site's name, if it has too few records for the intercept that the job gives it; else
-    ''.
-    """
+    """The site's name, if the job gives it an intercept but it has too few records; else ''."""
 
     def __post_init__(self) -> None:
-        if len(self.choosing) != len(self.y_test):
+        if len(self.choosing) != len(self.y_test):  # no mask was given for these held-out records
             object.__setattr__(self, "choosing", choosing(self.y_test, self.test_groups))
 
     @property
@@ -191,7 +188,8 @@ def load_job_for_run(
     past: Past | None,
     setting: Setting,
 ) -> tuple[Dataset, History | None]:
-    """Like `load_for_run`, but the job's base, if any, makes the inputs, as `setting` says."""
+    """Like `load_for_run`, but the job's base, if any, makes the inputs. `setting` has the base's
+    folder and device."""
     encoding = None
     if settings.model.base and not settings.trains_script:
         from learner.data.features.bases import encoding_of
@@ -232,11 +230,11 @@ def load_for_run(
     *,
     is_private: bool = False,
 ) -> tuple[Dataset, History | None]:
-    """Like `load`, but keep the run's stored split, `past`. The history is None outside a run,
-    where `past` is None, and for built-in data.
+    """Like `load`, but keep the run's stored split, `past`, which is None outside a run. Then, and
+    for built-in data, the returned history is None. `encoding` applies a base to the records.
     """
     source = source_override or data.source
-    if source == "none":
+    if source == "none":  # a job without data gets an empty data set
         nothing = torch.empty(0, 1)
         labels = torch.empty(0, dtype=torch.long)
         return Dataset(nothing, labels, nothing, labels, 2), None
@@ -272,7 +270,7 @@ def samples(
     Raises LearnerError (data).
     """
     inputs: Inputs = x
-    if not hasattr(x, "read"):
+    if not hasattr(x, "read"):  # a reader converts its samples itself
         inputs = arrays.inputs(x, source, have_pixels=have_pixels, preparation=preparation)
     targets = arrays.targets(y, tasks.task_named(target), source)
     if inputs.shape[0] != len(targets):

@@ -55,8 +55,8 @@ def read_and_split(
 ) -> tuple[Dataset, History | None]:
     """Do `dataset.load_for_run` for a source that has records. Raises LearnerError (data)."""
     # Some sources, such as a folder of pictures, can only give classes. Refuse them for other
-    # tasks, unless `sources.read` has a better error: the owner has named no data (OWN), or no
-    # table.
+    # tasks. `sources.read` has a better error in two cases: the owner has named no data, so that
+    # the source is still the placeholder OWN, or the job needs a table.
     checks_classes = source != OWN and not data.columns
     if checks_classes and not data.task.has_classes and gives_classes(source):
         raise LearnerError(
@@ -77,9 +77,11 @@ def read_and_split(
     identify = by_record or past is not None
     raw = sources.read(source, data, data_dir, seed, own, identify=identify, encoding=encoding)
     # Step 2: check the samples, and convert them to tensors or readers.
+    # From AS_SEEN on, images that seem to `have_pixels` up to 255 are scaled to [0, 1]. In a
+    # private job, no single image may decide that for all others.
     if is_private and preparation >= AS_SEEN:
         arrays.refuse_deciding_image(raw.x, source)
-    # The training samples decide this for the test samples too, which may all be dark.
+    # The main samples decide this for the test samples too, which may all be dark.
     have_pixels = arrays.have_pixels(raw.x, source)
     prepared = partial(
         samples, target=data.target, have_pixels=have_pixels, preparation=preparation
@@ -95,10 +97,10 @@ def read_and_split(
     dataset = _dataset(
         sample_sets, result.history.sides, source, data, data.classes or raw.names, seed
     )
+    # Step 4: describe the result.
     # Peers of earlier releases know no groups, and all peers must divide a shared data set in the
     # same way. So groups count only in a split by record, or in a peer's own data.
     keeps_groups = by_record or is_own
-    # Step 4: describe the result.
     depends_on_preparation = (
         raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
     )
@@ -127,7 +129,7 @@ def _records(
     identify: bool,
 ) -> tuple[Records, list[str]]:
     """Return the hashes that identify all samples, with the test samples last, and notes about
-    their groups.
+    their groups. Without `identify`, samples on disk are not read, and group ids are ignored.
     """
     by_set = []
     notes = []
@@ -143,7 +145,7 @@ def _records(
             try:
                 records = of_sources.grouped(records, ids)
             except ValueError as error:
-                if preparation >= BY_RECORD:
+                if preparation >= BY_RECORD:  # older jobs must go on in spite of invalid group ids
                     raise LearnerError("data", f"{source}: {name} {error}") from None
                 notes.append(f"{name} are not used: they {error}")
         by_set.append(records)
@@ -161,6 +163,7 @@ def _wanted(
     """Describe the split that the job and the source ask for."""
     strata = torch.cat([data.task.strata(y) for _, y in sample_sets]).numpy()
     x, y = sample_sets[0]
+    # A source with its own fraction, such as the digits, holds out the same samples in every job.
     holdout, seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
     is_test = numpy.arange(len(strata)) >= len(y) if len(sample_sets) > 1 else None
     is_in_memory = isinstance(x, Tensor)

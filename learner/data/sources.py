@@ -79,13 +79,12 @@ class Raw:
     y: Any
     x_test: Any = None
     y_test: Any = None
-    # The fraction to hold out, which is then chosen with a fixed seed. None for the job's
-    # `data.holdout`.
+    # A fraction to hold out in every job, with a fixed seed; None for the job's `data.holdout`.
     holdout: float | None = None
     names: tuple[str, ...] = ()  # The names of the classes.
     inputs: tuple[str, ...] = ()  # The names of the inputs, if the job does not have them.
     notes: tuple[Message | str, ...] = ()
-    look: folders.Look | None = None  # How a picture becomes such a sample.
+    look: folders.Look | None = None  # For pictures: the size, colours and white of the inputs.
     # The mean and the deviation with which pixels from 0 to 1 were normalised.
     normal: tuple[float, float] | None = None
     depends_on_preparation: bool = False  # Versions 1 and 2 would give different inputs.
@@ -147,7 +146,7 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
     renamed = own.classes_by_folder(data.classes)
     folder = folders.read(path, data.classes, look, decode=encoding is None, renamed=renamed)
     files = [file for file_set in folder.files for file in file_set.paths]
-    # Refuse segmentation masks, and pictures whose brightness is far from what the job states.
+    # Refuse segmentation masks among the pictures, and a brightness that is far from the job's.
     if look.preparation >= WHOLE and (
         why := masks.in_folder(path, files, [*data.classes, *renamed])
     ):
@@ -198,7 +197,7 @@ def _encoded(
 
 
 def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) -> Raw:
-    """Read a table: by the job's descriptions of its columns, or else as plain numbers."""
+    """Read a table: by the job's `data.columns`, or without these as plain numbers."""
     from learner.data.tables import source as tables  # imported here: pyarrow takes a moment
 
     if data.columns:
@@ -207,9 +206,9 @@ def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) 
         table = tables.of_numbers(path, data, own)
     x, y = (torch.from_numpy(array) for array in (table.x, table.y))
     raw = Raw(x, y, names=table.classes, inputs=table.inputs, notes=table.notes)
-    if (converted := table.by_columns) is None:
+    if (converted := table.by_columns) is None:  # plain numbers give nothing more
         return raw
-    if picture_columns(data.columns):
+    if picture_columns(data.columns):  # some cells name the files of pictures
         raw = replace(raw, look=folders.Look.of(data))
     without_target = converted.rows_without_target
     return replace(
@@ -392,6 +391,7 @@ def _datasets(
                 preparation=preparation,
             )
         x_and_y += [x, reader.targets()]
+    # Hash the samples only if the split needs that, because it may read the whole Dataset.
     pairs = zip(datasets, readers, strict=True) if identify else ()
     records_and_notes = [
         of_sources.of_dataset(dataset, reader, reference) for dataset, reader in pairs

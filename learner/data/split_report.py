@@ -38,7 +38,8 @@ class SplitReport:
     title: str = ""
     shared: int = 0  # if parts overlap: the number of samples in several parts
     repeats: int = 0  # if parts overlap: the number of further copies within a part
-    all_by_class: Counts | None = None  # each class's samples, counted once, int64 [classes]
+    # Each class's samples, int64 [classes]. Only overlapping parts need it; see `whole`.
+    all_by_class: Counts | None = None
 
     @classmethod
     def of(
@@ -89,7 +90,7 @@ class SplitReport:
         """The mean total variation distance between a part's class distribution and that of the
         whole data: 0 if all parts are alike, near 1 if they have almost no class in common.
 
-        Half of the distance of Zhao et al. 2018 (arXiv:1806.00582, section 3.2).
+        It is half the earth mover's distance of Zhao et al. 2018 (arXiv:1806.00582, section 3.2).
         """
         whole = self.whole
         shares = self.counts / numpy.maximum(self.sizes, 1)[:, None]
@@ -234,7 +235,7 @@ class SplitReport:
         parts = len(self.counts)
         step = next(step for step in (1, 2, 5, 10, 20, 50, 10**9) if parts / step <= 25)
         ticks = list(range(step, parts + 1, step))
-        ticks = [1, *ticks] if step > 2 else ticks
+        ticks = [1, *ticks] if step > 2 else ticks  # label the first part too, if there is room
         names = [str(tick) for tick in ticks]
         has_bars = self.counts.shape[1] <= LISTED_CLASSES
         if self.unused and has_bars:
@@ -248,6 +249,7 @@ class SplitReport:
 
 
 def _cells(row: Counts) -> list[str]:
+    """Return the row's total, and then each count, with a dot for 0."""
     return [str(int(row.sum())), *(str(count) if count else "·" for count in row.tolist())]
 
 

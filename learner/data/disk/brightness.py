@@ -33,7 +33,7 @@ SAMPLED = 100  # the number of pictures that are measured
 MIN_PICTURES = 5  # with fewer, the brightness is not compared
 FAR = 3.0  # a peer may differ from the job's brightness by so many times the job's spread
 DARK = 1 / 4  # pictures are too dark if no pixel exceeds this fraction of white
-# The allowed fraction of pixels above white. A guess: more than markers and implants cover.
+# The allowed fraction of pixels above white. A guess: in a scan, markers and implants cover less.
 CLIPPED = 0.05
 DARK_COLOUR = Message(
     "the pictures in 16-bit colour are too dark, as white is 65535", "save them with 8 bits"
@@ -86,15 +86,15 @@ def sample(files: Sequence[Path]) -> list[Path]:
 
 
 def survey(files: Sequence[Path], white: float, window: Sequence[float]) -> Survey:
-    """Measure a sample of the pictures. Damaged files are skipped here, and reported when they are
-    read for the model."""
+    """Measure a sample of the pictures, with the job's `data.image_white` and `data.image_window`.
+    Damaged files are skipped here, and reported when they are read for the model."""
     measured = Survey()
     for file in sample(files):
         with contextlib.suppress(PictureDamaged), opened(file, white=white, window=window) as image:
             image.draft(None, (64, 64))  # JPEG decodes a small copy much faster
             if has_deep_colour(image):
                 measured.colour_tops.append(float(numpy.asarray(image.convert("RGB")).max()) / 255)
-            elif image.mode in WHITE:  # grey with more than 8 bits; WHITE has the defaults
+            elif image.mode in WHITE:  # grey with more than 8 bits; WHITE has each mode's white
                 values = numpy.nan_to_num(numpy.asarray(image), posinf=0)
                 measured.tops.append(float(values.max()))
                 measured.whites.append(white or WHITE[image.mode])
@@ -118,7 +118,7 @@ def difference(pictures: Survey, usual: Sequence[float]) -> Message:
                 page="save them with 8 bits",
             ),
         )
-    is_job_dark = bool(usual) and usual[0] <= DARK
+    is_job_dark = bool(usual) and usual[0] <= DARK  # then dark pictures are expected
     if pictures.has_dark_colour and not is_job_dark:
         return DARK_COLOUR
     if not usual or len(pictures.means) < MIN_PICTURES:
@@ -142,8 +142,8 @@ def difference(pictures: Survey, usual: Sequence[float]) -> Message:
 
 
 def is_enforced(data: Data, own: OwnTable) -> bool:
-    """Whether a `difference` stops the peer from training. An owner confirms that the pictures are
-    right by setting the factor BRIGHTNESS to 1.
+    """Whether a `difference` stops the peer from training. It does from version WHOLE on, unless
+    the owner has confirmed the pictures with `brightness = 1` under [data.factors].
     """
     return data.preparation >= WHOLE and own.factors.get(BRIGHTNESS) != 1
 

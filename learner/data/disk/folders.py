@@ -37,11 +37,11 @@ if TYPE_CHECKING:  # `gossipd data check` lists folders, and would wait seconds 
     from learner.data.disk.readers import Epoch, Inputs
     from learner.job.settings import Data
 
+# The names of split folders.
 TRAINING = ("train", "training")
 HELD_OUT = ("test", "val", "valid", "validation")
 MAX_NAMED = 20  # the most damaged files that a message names
-# This many images from all over a folder are tested to see whether the version of the preparation
-# changes them.
+# The number of images that are tested for whether another version of the preparation changes them.
 SAMPLED = 500
 AS_STORED_COLOURS = Message(
     "some pictures are transparent, inverted or have a colour profile, which counts only with"
@@ -57,7 +57,7 @@ class Files:
 
     folder: Path  # the folder that has the class folders
     paths: Sequence[Path]
-    ids: Mapping[Path, Ids] = field(default_factory=dict)  # the ids in the headers of DICOM files
+    ids: Mapping[Path, Ids] = field(default_factory=dict)  # from DICOM headers, such as a patient's
 
     def below_classes(self) -> list[PurePath]:
         """Return each image's path relative to its class folder."""
@@ -145,8 +145,8 @@ class Look:
         )
 
     def seen(self, file: Path, needed: int = 0) -> Image:
-        """Decode a picture for a base whose input is `needed` pixels wide.
-        Raises PictureDamaged."""
+        """Decode a picture for a base whose input is `needed` pixels wide. Newer versions of the
+        preparation shrink a large JPEG while they decode it. Raises PictureDamaged."""
         side = pictures.least_side(self.preparation, needed)
         return pictures.seen(file, white=self.white, window=self.window, side=side)
 
@@ -195,8 +195,8 @@ class ImageFiles:
 
 
 def not_readable(damaged: Sequence[tuple[Path, PictureDamaged]]) -> LearnerError:
-    """The error for damaged files. It goes into the log, so DICOM files are only counted: their
-    paths often have the patient's id."""
+    """Build the error that names damaged files. DICOM files are only counted, because the error
+    goes into the log, and their paths often have the patient's id."""
     named = [(file, Message.of(error)) for file, error in damaged if not _is_dicom(file)]
     shown = named[:MAX_NAMED]
     message = Message(
@@ -294,7 +294,8 @@ def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Conte
 
 
 def groups_in(file_sets: Sequence[Files], patterns: Sequence[str]) -> Groups:
-    """The group of records of each image, by the `patterns` of `data.groups` and by DICOM."""
+    """Find each image's group: in its path, by the `patterns` of `data.groups`, and in its DICOM
+    header."""
     paths = [path for files in file_sets for path in files.below_classes()]
     headers = [files.ids.get(path) for files in file_sets for path in files.paths]
     return groups_of(paths, headers, patterns)
@@ -381,7 +382,8 @@ def _refuse_paths(names: tuple[str, ...]) -> None:
 def _labelled(
     content: Contents, index: int, names: tuple[str, ...], preparation: int
 ) -> tuple[Files, Tensor]:
-    """The images of a split folder, and y int64 [n]: the index of each one's class in `names`."""
+    """Return the images of the split folder `index` (0 for training), and their labels, int64 [n].
+    A label is the index of the image's class in `names`."""
     import torch
 
     path = content.split_folders[index]

@@ -33,7 +33,7 @@ SYSTEM_FOLDERS = ("__macosx", "@eadir", "$recycle.bin", "system volume informati
 SYSTEM_FILES = ("thumbs.db", "desktop.ini")
 # Formats that cannot hold several pictures, like the pages of a TIFF, and so need not be opened.
 ONE_PAGE = (".jpg", ".jpeg", ".jpe", ".jfif", ".bmp", ".ppm", ".pgm", ".pnm")
-# The default advice. It follows a sentence that names the setting `data.preparation`.
+# The default remedy for a picture that "is read only with data.preparation = 3".
 NEWER_JOB = "submit the job with it"
 
 
@@ -42,7 +42,7 @@ class Listing:
     """The result of `listed`."""
 
     pictures: list[list[Path]]  # the sorted pictures of each requested folder
-    ids: dict[Path, dicom.Ids] = field(default_factory=dict)
+    ids: dict[Path, dicom.Ids] = field(default_factory=dict)  # from the headers of DICOM files
     left_out: LeftOut = field(default_factory=LeftOut)
 
 
@@ -66,10 +66,10 @@ def listed(
     white: float = 0.0,
     advice: str = NEWER_JOB,
 ) -> Listing:
-    """List the pictures in each of `folders`, which are `root` itself or are below it.
+    """List the pictures in each of the class `folders`, which are `root` itself or are below it.
 
-    The `folders` are the class folders. `white` is 0 for the format's default. `advice` says what
-    to do about pictures that only a newer version of the preparation reads.
+    `white` is 0 for the format's default. `advice` says what to do about pictures that only a newer
+    version of the preparation reads.
     """
     # Versions 1 and 2 choose their pictures here, and the walk below only counts the other files.
     # From version 3 on, the walk chooses the pictures.
@@ -137,7 +137,8 @@ def _by_ending(folder: Path, preparation: int) -> list[Path]:
 
 def _why_unused(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message:
     """Return why a file is not used, or NO_MESSAGE. Adds the ids of a DICOM file to `ids`."""
-    # A file with an unknown ending is a picture if its first bytes show a picture format.
+    # A file without a picture's ending is left out if its ending is known as something else.
+    # Otherwise it is a picture if its first bytes show a picture format.
     has_picture_ending = file.suffix.lower() in formats.SUFFIXES
     try:
         file_format = formats.format_of(file)
@@ -154,12 +155,13 @@ def _why_unused(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message
     except PictureRefused as refusal:
         return Message.of(refusal)
     except (PictureDamaged, OSError):
-        pass
+        pass  # a damaged picture stays in the list
     return NO_MESSAGE
 
 
 def _refusal(file: Path, white: float, file_format: str = "") -> Message:
-    """Return why a picture is refused, such as for having several pages, or NO_MESSAGE."""
+    """Return why an intact picture is refused, such as for having several pages, or NO_MESSAGE.
+    If the `file_format` is not given, an ending in ONE_PAGE is trusted."""
     if not file_format and file.suffix.lower() in ONE_PAGE:
         return NO_MESSAGE
     try:
@@ -217,6 +219,7 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
     first_found_in: dict[str, int] = {}
     while waiting or links:
         entry = waiting.pop() if waiting else _followed(links.popleft(), top)
+        # 1. Report a file or folder that was found before, on another path.
         if entry.folder_index is not None and not entry.is_hidden and not entry.problem:
             if (first := first_found_in.get(entry.real)) is not None:
                 duplicate_reason = (
@@ -227,6 +230,7 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
                 )
                 continue
             first_found_in[entry.real] = entry.folder_index
+        # 2. Yield a file, or list a folder.
         if entry.what == FILE or entry.problem:
             yield entry
             continue
@@ -240,6 +244,7 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
             why = _why_unlistable(entry, error)
             yield _Entry(entry.path, entry.real, entry.folder_index, FOLDER, problem=why)
             continue
+        # 3. Queue the folder's links, except hidden ones and those that lead to unneeded folders.
         for child in children:
             if child.what != LINK:
                 continue
@@ -305,6 +310,7 @@ def _followed(link: _Entry, top: str) -> _Entry:
 
 
 def _why_missing(real: str) -> Message:
+    """Tell a broken link from a forbidden target. `os.path.exists` is false for both."""
     try:
         os.stat(real)
     except PermissionError:

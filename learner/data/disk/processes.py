@@ -6,8 +6,8 @@ workers end with the learner.
 
 A sandboxed learner has no semaphores and no named shared memory, because /dev/shm also holds those
 of other programs. The pools and queues of `multiprocessing` need both, so this module gives each
-worker a plain pipe instead. A request is a line of JSON. An answer is a line of JSON, followed by
-the raw samples.
+worker a *pipe*: a pair of connected sockets. A request is a line of JSON. An answer is a line of
+JSON, followed by the raw samples.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class InProcesses:
         return torch.from_numpy(numpy.frombuffer(values, answer["type"]).reshape(answer["shape"]))
 
     def _start(self) -> IO[bytes]:
-        # Spawn a new process, because a fork would keep the daemon's socket open.
+        # Spawn a new process, because a fork would inherit the learner's socket to the daemon.
         own_end, child_end = private_pair()
         with own_end, child_end:
             get_context("spawn").Process(target=_serve, args=(child_end, *self._arguments)).start()
@@ -139,8 +139,8 @@ def _adapt_data_loaders() -> None:
     The owner's code may use a DataLoader, which would fail otherwise.
     """
     with suppress(OSError):
-        # Try to make a lock, which is a semaphore. "spawn" would also start a process to track it,
-        # so it is used only where there is no "fork".
+        # If a lock, which is a semaphore, can be made, no patch is needed. Prefer "fork" for this
+        # test, because "spawn" also starts a process that tracks the lock.
         get_context("fork" if "fork" in get_all_start_methods() else "spawn").Lock()
         return
     begin = DataLoader.__iter__
@@ -154,7 +154,7 @@ def _adapt_data_loaders() -> None:
     DataLoader.__iter__ = without_workers  # type: ignore[method-assign]
 
 
-# In one of the processes.
+# In a worker.
 
 
 def _serve(

@@ -28,8 +28,8 @@ IN_MEMORY_BYTES = 1 << 30  # measured as float32
 SAMPLED = 100  # the number of images from which a mapped array's pixel range is guessed
 
 Epoch = int | Sequence[int]
-"""What decides the random changes of samples: the epoch's number, from 1 (0 is for evaluation), or
-with differential privacy a secret number for each sample that is read."""
+"""What seeds the random augmentation of samples. It is the epoch's number, from 1, or 0 for an
+evaluation. With differential privacy, it is a secret number for each sample that is read."""
 
 
 class Reader(Protocol):
@@ -49,7 +49,8 @@ Inputs = Tensor | Reader
 
 
 def sample_seeds(seed: int, purpose: str, chosen: Tensor, epoch: Epoch) -> list[int]:
-    """Return the seed for the random augmentation of each chosen sample.
+    """Return a seed for the random augmentation of each chosen sample. Each `purpose` gets other
+    seeds. They do not depend on the peer (`seeds.SHARED`).
 
     If `epoch` has secrets, a seed must not depend on the sample's index. One added record shifts
     the indices of all later ones, and would change their augmentation in a way that others can
@@ -95,6 +96,7 @@ class Mapped:
         self._array = array
         self._source = source
         self._preparation = preparation
+        # `have_pixels` says whether values are pixels up to 255, which must be scaled to [0, 1].
         # All batches must be scaled alike, so decide once, by images from all over the file.
         some = array[:: max(1, len(array) // SAMPLED)]
         self.have_pixels = arrays.have_pixels(some[:SAMPLED], source)
@@ -156,6 +158,7 @@ class FromDataset:
         return numpy.array([numpy.asarray(self._sample(index, seed)[1]) for index, seed in seeded])
 
     def _stored(self, chosen: Tensor, epoch: Epoch) -> Tensor:
+        """Return the inputs as the Dataset gives them in this epoch, before the preparation."""
         seeded = zip(
             chosen.tolist(), sample_seeds(self._seed, "sample", chosen, epoch), strict=True
         )

@@ -45,11 +45,11 @@ if TYPE_CHECKING:
 # The cache's file. Raise its number when the decoding of pictures (`Look.seen`), `Encoder` or the
 # constants below give other bytes for a record.
 FILE = "features-1.db"
-# Prefixes for the keys of features that are computed in another way: each text by itself, from the
-# whole record, or from a picture that was decoded at a reduced size. No UTF-8 text has these bytes.
-SINGLY = b"\xff"
-OF_WHOLE = b"\xfe"
-OF_REDUCED = b"\xfd"
+# Some settings give a record other features, and so put a prefix into its key. No UTF-8 text has
+# these bytes, so a prefix cannot be mistaken for the beginning of a text.
+SINGLY = b"\xff"  # each text is encoded by itself
+OF_WHOLE = b"\xfe"  # the base reads the whole record
+OF_REDUCED = b"\xfd"  # a JPEG is decoded at a reduced size
 # The amount that is encoded between two reports of progress. The work can pause only at a report.
 PICTURES_AT_ONCE = 8
 CHARACTERS_AT_ONCE = 8192
@@ -68,7 +68,7 @@ class Kind:
     stamp: Callable[[int], bytes]
     key: Callable[[int], bytes]
     batches: Callable[[list[int]], Iterator[list[int]]]  # Splits indices into batches.
-    # The values to store for a batch, without those of damaged records.
+    # Encodes a batch, and returns the values by index. Damaged records get none.
     values: Callable[[Encoder, list[int]], dict[int, bytes]]
 
 
@@ -87,6 +87,7 @@ class Frozen:
         is_whole: bool = False,
     ) -> None:
         """`folder` holds the cache. `source` is any text that identifies the data source there.
+        `load` loads the base. `report` gets the records done, their total, and the seconds left.
 
         If `singly` is true, each text is encoded by itself. In a batch, the longest text decides
         the padding of all texts, and that changes the features of some bases, such as ConvBERT.
@@ -110,8 +111,7 @@ class Frozen:
         Raises LearnerError after all pictures were tried, if some are damaged.
         """
         damaged: dict[Path, PictureDamaged] = {}
-        # Newer versions of the preparation decode a JPEG at a reduced size. That gives other
-        # features, so these need other stamps and keys.
+        # `least_side` is 0 in the versions of the preparation that never reduce a JPEG.
         may_reduce = least_side(look.preparation) > 0
         reduced = OF_REDUCED if may_reduce else b""
 
@@ -188,10 +188,10 @@ class Frozen:
         """Return the features of all records, and their pixel hashes, uint64 [n]. `costs`,
         int64 [n], estimates the work for each record; by default all are equal."""
         with contextlib.suppress(OSError):  # if the folder is not writable, the store reports why
-            feature_folders.keep(self._folder)
+            feature_folders.keep(self._folder)  # creates it, and marks it as used
         rows = Rows(kind.count, self.width, self._folder)
         pixel_hashes = numpy.zeros(kind.count, numpy.uint64)
-        load = functools.cache(self._load)
+        load = functools.cache(self._load)  # loads the base at most once, and frees it on return
         costs = numpy.ones(kind.count, numpy.int64) if costs is None else costs
 
         def put(index: int, value: bytes) -> None:
@@ -210,7 +210,7 @@ class Frozen:
                     message = f"{file} is damaged again and again ({error}); check the disk"
                     raise LearnerError("disk", message) from None
                 self.notes.append(f"the stored features were damaged ({error}), and computed anew")
-        if store.damaged:
+        if store.damaged:  # single values had a wrong checksum
             count = len(store.damaged)
             self.notes.append(
                 f"the stored features of {count:,} records were damaged, and computed anew"
@@ -268,7 +268,8 @@ class Frozen:
                 for index, value in kind.values(encoder, to_encode).items():
                     put(index, value)
                     stamp, key = stamps_and_keys[index]
-                    # Cache it only if the file has not changed meanwhile.
+                    # Cache it only if the file has not changed meanwhile. A recent file gets a new
+                    # stamp at each call (see `_stamp`), so then its content decides.
                     if kind.stamp(index) == stamp or kind.key(index) == key:
                         store.use(stamp, key, value)
             done += len(batch)
@@ -298,8 +299,8 @@ class Frozen:
 
 
 class Unseen:
-    """An `Encoding` that runs no base. It gives pictures the same pixel hashes as `Frozen`, and so
-    the same split, but all features are 0.
+    """An `Encoding` that runs no base, for checking an owner's data. It gives pictures the same
+    pixel hashes as `Frozen`, and so the same split, but all features are 0.
     """
 
     width = 1

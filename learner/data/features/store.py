@@ -28,14 +28,14 @@ from gossipd.system.private import open_private
 from learner.job.bases.feature_folders import UNUSED_S
 
 WRITE_EVERY_S = 2.0
-MAX_WAITING = 2048  # values that are not written yet
+MAX_WAITING = 2048  # the most records that wait to be written
 LOCKED_S = 30.0  # how long another process may take to write
 # SQLite's error codes that do not mean a damaged file.
 NOT_DAMAGED = (
     *(sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_BUSY),
     *(sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM),
 )
-# Large pages waste little beside values of some kilobytes.
+# A value has some kilobytes, so small pages would leave much of their space unused.
 SCHEMA = """
 PRAGMA page_size = 32768;
 PRAGMA auto_vacuum = FULL;
@@ -104,7 +104,7 @@ class Store:
             self._unwritten_values[key] = new
 
     def write_if_due(self) -> None:
-        """Write if WRITE_EVERY_S have passed, or MAX_WAITING values wait."""
+        """Write if WRITE_EVERY_S have passed, or MAX_WAITING records wait."""
         is_due = time.monotonic() - self._written_at > WRITE_EVERY_S
         if is_due or len(self._unwritten_uses) >= MAX_WAITING:
             self.write()
@@ -132,7 +132,7 @@ class Store:
             db.executemany("DELETE FROM uses WHERE source=? AND stamp=?", gone)
             old = time.time() - UNUSED_S
             db.execute("DELETE FROM sources WHERE read_at < ?", (old,))
-            if db.total_changes > before:
+            if db.total_changes > before:  # these scans are needed only after a deletion
                 db.execute("DELETE FROM uses WHERE source NOT IN (SELECT source FROM sources)")
                 db.execute("DELETE FROM features WHERE key NOT IN (SELECT key FROM uses)")
 
@@ -159,7 +159,7 @@ class Store:
             try:
                 if db.execute("SELECT count(*) FROM sqlite_master").fetchone() == (0,):
                     db.executescript(SCHEMA)
-                db.execute("PRAGMA secure_delete = ON")
+                db.execute("PRAGMA secure_delete = ON")  # deleted records leave no features behind
             except BaseException:
                 db.close()
                 raise

@@ -4,11 +4,10 @@ Rules kept here:
 - these functions never change, because runs store the digests. Also, version 3 of the preparation
   chooses the held-out records by their digests, so other digests would give another test set;
 - the numbers in a record are hashed as float32, so that the record has the same digest in every
-  file format. Only `of_numbers`, which also hashes ids, keeps all digits of a float64;
-- a row's digest has two 32-bit halves, from the columns 0, 2, 4, … and 1, 3, 5, …
+  file format. Only `of_numbers`, which also hashes ids, keeps all digits of a float64.
 
-Each half is a sum of the numbers' bits times random factors (Lemire and Kaser, "Strongly universal
-string hashing is fast", 2014), mixed as in SplitMix64.
+Each 32-bit half of a row's digest is a sum of the numbers' bits times random factors (Lemire and
+Kaser, "Strongly universal string hashing is fast", 2014), mixed as in SplitMix64.
 """
 
 from __future__ import annotations
@@ -66,8 +65,8 @@ def of_numbers(values: Any) -> Digests:
 
 
 def of_ids(texts: Sequence[str]) -> tuple[Digests, Mask]:
-    """Return a digest of each id, and the mask of the ids that are not empty. Case is ignored, and
-    "007" equals 7, because a spreadsheet may save it that way.
+    """Return a digest of each id, and the mask of the ids that are neither missing nor "none". Case
+    is ignored, and "007" equals 7, because a spreadsheet may save it that way.
     """
     words = [text.strip().casefold() for text in texts]
     # An id with more digits than a float64 holds is hashed as text, so that no digit is lost.
@@ -120,7 +119,7 @@ def of_columns(columns: Mapping[str, Any]) -> Digests:
 
 
 def joined(first: Digests, second: Digests) -> Digests:
-    """Return digests whose high half is from `first`, and whose low half is from `second`."""
+    """Join the low 32 bits of `first` and of `second`, as the high and the low half."""
     return (first << HALF) | (second & LOW_HALF)
 
 
@@ -160,7 +159,8 @@ def numbered(digests: Digests) -> Digests:
         places = numpy.arange(len(digests))
         ordered = digests[order]
         # After sorting, equal digests are adjacent. Find for each digest the index of the first
-        # digest that equals it; the distance from there is its number of earlier copies.
+        # digest that equals it: keep the indices at which the digest changes, and carry them
+        # forward. The distance from that index is the digest's number of earlier copies.
         first_equal = numpy.maximum.accumulate(places * (ordered != numpy.roll(ordered, 1)))
         earlier_copies[order] = places - first_equal
     return mixed(mixed(digests) + earlier_copies)

@@ -34,14 +34,15 @@ from learner.metadata.checkpoint_metadata import (
 from learner.metadata.fingerprints import one_way
 from learner.schema import SchemaError
 
-FILE = RECORDS  # the name of the history's file; SPLIT is that of the summary's
+FILE = RECORDS  # the history's file name; the summary's file name is SPLIT
 # The sides. An unused record would be held out, but was trained on before.
 TRAINING = 0
 HELD_OUT = 1
 UNUSED = 2
 Sides = numpy.ndarray[Any, numpy.dtype[numpy.uint8]]
 UNREADABLE = (OSError, ValueError, TypeError, KeyError, EOFError, zipfile.BadZipFile)
-ORDER_OF_BATCHES = "batches.0.order"  # in a checkpoint: a number for each training sample
+# The name of a checkpoint's tensor that has one entry for each training sample.
+ORDER_OF_BATCHES = "batches.0.order"
 
 
 def _no_digests() -> Digests:
@@ -52,7 +53,7 @@ def _no_digests() -> Digests:
 class History:
     """The split of the data as they were last read. The fields' names are the file's keys."""
 
-    # One entry for each record. An array is empty where `Records` has None.
+    # One entry for each record. `groups` and `names` are empty if the source has none.
     sides: Sides
     keys: Digests  # hashes of the inputs
     groups: Digests = field(default_factory=_no_digests)  # hashes of the persons' ids
@@ -62,18 +63,20 @@ class History:
     former_groups: Digests = field(default_factory=_no_digests)
 
     share: float = 0.0  # the fraction of the records that the job asked to hold out
-    is_counted: bool = False  # whether equal rows got different keys (`Records.counted`)
+    is_counted: bool = False  # whether equal rows were numbered, to give them different keys
     is_shared: bool = False  # whether other peers have the same data set
     held_out_by: str = ""  # what has decided the split: "digest", "position" or "source"
-    reading: str = ""  # a hash of the records in their order, and of the settings
-    fingerprint: str = ""  # a hash of the records and their sides, in any order
+    # Two hashes of all records. Each is a sum, so the difference of two such sums could reveal one
+    # record's hash. They are only shown or backed up after `one_way` has hashed them with SHA-256.
+    reading: str = ""  # of the records in their order, and of the settings
+    fingerprint: str = ""  # of the records and their sides, in any order
     changed: str = ""  # a sentence on the last change of the data
     since: int = 0  # the round after which that change came
     doubt: str = ""  # a warning, if the run may have trained on held-out records
-    shown_fingerprint: str = ""  # `one_way(fingerprint)`, which is safe to show
+    shown_fingerprint: str = ""  # `one_way(fingerprint)`
 
     def summary(self) -> History:
-        """Return a copy without the hashes of records, which a backup may contain."""
+        """Return a copy without the hashes of records. A backup may contain this copy."""
         return replace(
             self,
             keys=_no_digests(),
@@ -136,13 +139,14 @@ def _past_from_checkpoints(folder: Path, source_override: str, *, is_history_dam
     for path in checkpoint_files(folder):
         try:
             metadata = read_checkpoint_metadata(path)
-            meaning = read_meaning(path)
+            meaning = read_meaning(path)  # describes the model's inputs and outputs
             job = job_from_json(metadata.job, source="the checkpoint", limit=MAX_WHOLE_JOB_BYTES)
             samples = _training_record_count(path)
         except (OSError, NoCheckpoint, SchemaError, safetensors.SafetensorError):
             continue
         is_shared = job.partition.kind != "none" and not source_override
-        has_built_in_data = job.data.source in BUILT_IN and not source_override  # they never change
+        # Built-in data never change, so they need no stored split.
+        has_built_in_data = job.data.source in BUILT_IN and not source_override
         if not metadata.trained or has_built_in_data:
             return Past(is_shared)
         # From version BY_RECORD on, every run that trains writes a history. So this one is lost.
@@ -150,7 +154,7 @@ def _past_from_checkpoints(folder: Path, source_override: str, *, is_history_dam
             return Past(is_shared, is_lost=True)
         split = ByPosition(job.seed, job.data.holdout, 0 if is_shared else samples)
         return Past(is_shared, by_position=split)
-    return Past(is_shared=False)
+    return Past(is_shared=False)  # without a readable checkpoint, the run counts as new
 
 
 def write(folder: Path, history: History) -> None:

@@ -25,7 +25,7 @@ from learner.data.held_out.digests import Digests, Mask, Numbers
 # equal records. Below this limit, too few rows are joined by mistake to change a metric.
 EQUAL_BY_CHANCE = 0.05
 SAMPLED = 20_000  # the number of records from which that is estimated
-# Multiplying a key by this gives a random number that depends on both its halves.
+# A key times this odd factor, modulo 2**64, is a pseudo-random number that depends on both halves.
 ODD = numpy.uint64(0x9E3779B97F4A7C15)
 # Equal records link their groups only if at most this many groups have them. More suggests an empty
 # form, not one patient under several ids.
@@ -93,18 +93,18 @@ class Records:
             is_sampled = self.keys * ODD < numpy.uint64(2**64 * SAMPLED // len(self))
             sampled_keys = self.keys[is_sampled]
             sampled_fraction = SAMPLED / len(self)
-        if len(distinct := numpy.unique(sampled_keys)) < 2:
+        if len(distinct := numpy.unique(sampled_keys)) < 2:  # the inputs hardly vary
             return True
         first_chance, second_chance = map(_chance_of_equal, digests.halves(distinct))
-        # If one half is the same in all keys, as with a single input, distinct keys never share the
-        # other. No estimate is possible then, so assume yes.
+        # If one half is the same in all keys, as with a single input column, distinct keys never
+        # share the other half. No estimate is possible then, so assume that inputs often coincide.
         has_constant_half = max(first_chance, second_chance) == 1.0
         expected_equals = len(distinct) / sampled_fraction * first_chance * second_chance
         return has_constant_half or expected_equals >= EQUAL_BY_CHANCE
 
     def counted(self, is_test: Mask | None) -> Records:
-        """Return the records with distinct keys for equal records, by numbering them. The records
-        of a test set are numbered separately.
+        """Number equal records, and so give them different keys. `is_test` marks the source's own
+        test set, whose records are numbered separately.
         """
         alike = self.contents if is_test is None else self.contents + is_test
         return replace(self, keys=digests.numbered(alike), has_halves=False)
@@ -184,8 +184,8 @@ def _first_linked(keys: Digests, group_of_record: Numbers, count: int) -> Number
     # Label propagation. A group's *label* is the lowest group known to be connected to it.
     labels = numpy.arange(count)
     while True:
-        # Each key takes the lowest label of its groups. If one of them has the label 3, then group
-        # 3 gets the key's label, and so do, below, all groups with the label 3.
+        # Each key takes the lowest label of its groups, and passes it to the groups that their
+        # labels name. If a key links groups with the labels 1 and 3, group 3 gets the label 1.
         label_of_key = numpy.full(len(key), count)
         next_labels = labels.copy()
         numpy.minimum.at(label_of_key, key, labels[group])

@@ -9,7 +9,7 @@ Two hashes of the whole data set answer two questions:
 - must the owner be told of a change? Yes, if `fingerprint` differs: the hash of the records with
   their sides, in any order.
 
-A split is *fixed* if the source's own test set decides it, or, for shared data, the job.
+A split is *fixed* if the source's own test set or, for shared data, the job alone decides it.
 `units.for_records(units.having(mask))` extends a mask of records to their whole units.
 
 Rules kept here:
@@ -45,7 +45,7 @@ from learner.data.held_out.records import Records, Units, units_of
 from learner.errors import LearnerError
 from learner.metadata.fingerprints import one_way
 
-# Texts for the owner. Those for the page replace the others in the browser.
+# Texts for the owner. Those that end in _ON_PAGE are the browser's wording.
 ANEW = 'for an honest split of all records, submit the job with training.start = "fresh"'
 ANEW_ON_PAGE = "for an honest split of all records, the model has to be trained anew"
 DOUBT_ON_PAGE = (
@@ -74,7 +74,7 @@ class Wanted:
     most: float  # the maximum number of records to hold out
     seed: int
     by_record: bool  # whether to draw by the records' hashes, not by row number and `seed`
-    is_private: bool = False  # a peer's own data, in a private job
+    is_private: bool = False  # whether these are a peer's own data in a private job
 
     @property
     def fraction(self) -> float:
@@ -83,7 +83,8 @@ class Wanted:
         """
         count = len(self.strata)
         if self.is_private:
-            # One more record should not change the fraction, so use the next higher power of two.
+            # For privacy, one more record should not change the other records' sides. So round the
+            # count up to the next higher power of two, which seldom changes.
             count = 1 << count.bit_length()
         return min(self.holdout, self.most / count)
 
@@ -129,8 +130,8 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
         # Nothing has changed since this very run stored its history.
         sides = before.sides
     elif fixed_held_out is not None:
-        # An old job splits shared data by row number, which can put one unit on both sides. That
-        # split stays as it is, and `_notes` only warns of it.
+        # The split is fixed. It is not strict in an old job that splits shared data by row number:
+        # there a unit may stay on both sides, and `_notes` only warns of it.
         sides = _without_trained(
             records, units, fixed_held_out, before, is_strict=wanted.by_record or is_own_data
         )
@@ -139,7 +140,8 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
         # TRAINING is 0 and HELD_OUT is 1.
         sides = _draw_held_out(units, replace(wanted, by_record=True)).astype(numpy.uint8)
     else:
-        # The peer's own data have changed, or the history comes from an earlier run.
+        # The peer's own data have changed, or the history comes from an earlier run. The records
+        # that the history knows keep their sides, and the new ones are drawn.
         recognised = changes.recognised(records, before)
         classes = units.classes(wanted.strata)
         held_units, new_doubt = changes.held_out_now(
@@ -167,6 +169,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     changed = (
         _describe_change(before, now) if before and before.fingerprint != now.fingerprint else ""
     )
+    # Outside a run, a split by row number ignores groups and equal records, and gives no warnings.
     notes = _notes(now, units, wanted) if wanted.by_record or past is not None else []
     return Split(now, units, changed, tuple(notes))
 
@@ -284,9 +287,9 @@ def _earlier_sizes(old_run: ByPosition, max_held_out: float, count: int) -> list
     training records. Because of rounding, there may be several.
     """
     training = old_run.samples
-    # Solve size − held out = training for the size, where the held-out records are the fraction
-    # `holdout`, but at most `max_held_out`. Then test the sizes near that solution. Up
-    # to 1 / (1 − holdout) sizes round to the same number, so a dozen cover a holdout of 90 %.
+    # Solve size − min(holdout · size, max_held_out) = training, and test the sizes near the
+    # solution. Up to 1 / (1 − holdout) sizes round to the same number of training records, so
+    # twelve candidates are enough for a holdout of 90 %.
     estimate = int(min(training / (1 - old_run.holdout), training + max_held_out))
     candidates = range(max(estimate - 1, training + 1), min(count, estimate + 12))
     return [
@@ -396,6 +399,7 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
                 " equal ones or others of their group are or were trained on"
             )
         )
+    # Warn if nothing is held out, or less than a third of the units that the job asks for.
     expected_count = wanted.fraction * len(units) if wanted.is_test is None else 0
     if not held_count or (units.having(held).sum() < expected_count / 3 and expected_count >= 3):
         how_many = f"only {held_count:,} records are" if held_count else "nothing is"
@@ -405,7 +409,7 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
                 Remedy(ANEW, page=ANEW_ON_PAGE),
             )
         )
-    elif units.of_record is not None:  # units may have several records
+    elif units.of_record is not None:  # a unit may have several records, and so be on both sides
         leaked = units.for_records(units.having(now.sides == TRAINING)) & held
         if leaked.sum() == held_count and wanted.is_test is not None:
             notes.append(Message(ALL_EQUAL))

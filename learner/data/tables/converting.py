@@ -63,7 +63,7 @@ class Note:
 
     column: str
     message: Message
-    # Whether the message says in which lines the cells are.
+    # Whether the message has the file's line numbers of the cells.
     names_lines: bool = field(default=False, kw_only=True)
     # Whether it asks about numbers that may be codes for missing values.
     asks_about_codes: bool = field(default=False, kw_only=True)
@@ -87,7 +87,9 @@ class Problem(Note):
 
 @dataclass(slots=True)
 class Conversion:
-    """The conversion of one column. The methods add what they find to `problems` and `notes`."""
+    """The conversion of one column. The caller uses `before_labels`, and then `values`, which picks
+    the method for the column's kind. The methods add what they find to `problems` and `notes`.
+    """
 
     table: Table
     name: str
@@ -98,10 +100,10 @@ class Conversion:
     notes: list[Note] = field(default_factory=list)
 
     def before_labels(self, cells: Cells) -> Cells:
-        """Replace the owner's words early, if some cells have the job's value labels.
+        """Replace the owner's words now, if some cells have the job's value labels.
 
-        Normally the caller first turns labels into codes, and `values` then replaces the owner's
-        words. That order would translate a cell twice: if the job labels 1 as "female", and the
+        The caller next turns these labels into codes. If the words were replaced after that, in
+        `values`, a cell could be translated twice: if the job labels 1 as "female", and the
         owner's word for the job's 0 is "1", a cell "female" would become 1 and then 0.
         """
         words = self.own.values.get(self.name)
@@ -119,8 +121,8 @@ class Conversion:
         value.
         """
         self._check_brackets()
-        # `cells.texts` may also list texts that occur only in other chunks of a long file, so check
-        # that some row has the error, such as #DIV/0!.
+        # Report a spreadsheet's errors, such as #DIV/0!. Check that some row has the error, because
+        # `cells.texts` may also list texts that occur only in other chunks of a long file.
         listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)
         if errors := [text for text in listed if cells.rows_with([text]).any()]:
             places = self.table.places(cells.rows_with(errors))
@@ -148,7 +150,7 @@ class Conversion:
         self, lead: str, section: str, value: str, *, page: str, field: str = ""
     ) -> Remedy:
         """Build the remedy that sets this column to `value` under [data.`section`]. Both the
-        terminal's and the page's wording begin with `lead`.
+        terminal's and the page's wording begin with `lead`. `field` is the page's input for it.
         """
         setting = f"write under [data.{section}]: {toml_value(self.name)} = {value}"
         return OwnSetting(lead + setting, page=lead + page, field=field)
@@ -176,7 +178,7 @@ class Conversion:
         """Add a note if the heading equals the job's name only when their brackets are ignored. For
         example, 'pressure (left)' may not mean the same as 'pressure'.
         """
-        if self.name in self.own.names or self.here == self.name:
+        if self.name in self.own.names or self.here == self.name:  # chosen by the owner, or equal
             return
         # A *remark* is the text in either heading's brackets. In a numeric column, a unit does not
         # count, because `_numbers` compares the units.
@@ -213,7 +215,8 @@ class Conversion:
                 ),
                 reasons.UNCLEAR,
             )
-        # In a measurement, the owner may map a code to a number that also occurs in the table.
+        # A column with many distinct numbers is a measurement. There the owner may map a code to a
+        # number that also occurs in the table.
         if self.column.kind == "number" and len(cells.counts) >= suspicions.MEASURED:
             return in_jobs_words(cells, words)
         # Elsewhere, two numbers must not mean the same. With only {yes = "2"}, for example, the
@@ -243,7 +246,7 @@ class Conversion:
         return numpy.where(empty, numpy.nan, hashes)
 
     def further_values(self) -> OwnWords:
-        """Return the owner's words for values that the job does not list, by these values."""
+        """Return the column's entries in `data.values` whose value the job does not list."""
         folded = partial(rules.folded, exact=self.column.exact)
         listed = {folded(value) for value in self.column.values}
         words = self.own.values.get(self.name, {})
@@ -253,7 +256,8 @@ class Conversion:
         """Convert each cell to the index of its value. Unlisted values get a hash bucket, or −1."""
         column = self.column
         words = self.own.values.get(self.name, {})
-        folded = partial(rules.folded, exact=column.exact)
+        folded = partial(rules.folded, exact=column.exact)  # with `exact`, case and zeros count
+        # A listed value and the owner's words for it get the same index.
         index_by_word = {folded(value): float(place) for place, value in enumerate(column.values)}
         unlisted_words = self.further_values()
         if unlisted_words:
@@ -289,12 +293,13 @@ class Conversion:
     ) -> None:
         """Report the values that the job does not list, as a note or as a problem.
 
-        `counts` has the rows of each value in the table, and `unlisted` has those that the job does
-        not list. `absent` are the job's values that the table lacks.
+        `counts` has the number of rows of each value in the table, and `unlisted` has its entries
+        that the job does not list. `absent` are the job's values that the table lacks.
         """
         column = self.column
         unlisted_rows = sum(unlisted.values())
         filled_rows = sum(counts.values())
+        # The owner has answered with an empty entry, or with one that names all unlisted values.
         is_confirmed = self.name in self.own.values and not self.own.values[self.name]
         is_answered = is_confirmed or unlisted.keys() <= self.further_values().keys()
         # 1. A column with many buckets expects unlisted values. Add a note only if the job lists
@@ -333,6 +338,7 @@ class Conversion:
                 page=f"{subject} in the study, and kept apart from its values",
             )
             return
+        # 4. Refuse, with the remedies that fit.
         if not remedies:
             remedies.append(CORRECT_OR_ADD)
         elif column.predict and not seems_other_coding:
@@ -361,7 +367,8 @@ class Conversion:
             own_numbers = _sorted_numbers(
                 text for text in cells.counts if not rules.is_missing(text)
             )
-            # Refuse this even if few rows have a 2, because all rows with a 1 would be read as yes.
+            # The table may code its answers as 1 and 2. Refuse that even if few rows have a 2,
+            # because all rows with a 1 would be read as yes.
             if own_numbers[:2] == [1, 2] and self.name not in self.own.values:
                 message = Message(
                     "has 1 and 2, and the job reads 1 as yes and 0 as no",
@@ -402,8 +409,8 @@ class Conversion:
             likely_convention = (
                 suspicions.likely_count(number_sample, self.column) if len(number_sample) else ""
             )
-            # Allow only 2 spreads. Birthdays vary so much that an origin which is 60 years off
-            # moves them by only a few spreads.
+            # Here, 2 spreads are already far. Birthdays vary so much that an origin which is 60
+            # years off moves them by only a few spreads.
             is_far = likely_convention != SPREADSHEET and suspicions.are_far(
                 median, self.column, 2.0
             )
@@ -496,9 +503,9 @@ class Conversion:
     ) -> Numbers:
         """Return `values`, with numbers such as 1 234 filled in if that changes no existing model.
 
-        Versions of the preparation before SPACED leave such cells unread. If they are few, or if
-        the column has no scale, models were trained with them as missing values, so they stay
-        missing. A table with many of them used to be refused, so there they can be read.
+        In versions of the preparation before SPACED, the reader leaves such cells as texts. If they
+        are few, or the column has no scale, earlier releases trained with them as missing values,
+        so they stay missing. Those releases refused a table with many, so these can be read now.
         """
         if not any(map(has_spaced_number, cells.texts)):
             return values
@@ -533,10 +540,12 @@ class Conversion:
         # With a median of 0, the zeros may stand for missing values.
         if not code_question and median == 0:
             code_question = self._question_about_codes([0.0], known)
+        # If the leader's table had only one number, the job's scale may be the cause.
         has_one_level = len(self.column.levels) == 1
         if has_one_level:
             text += " the job's author had no other number, and can write its typical and spread."
             page += " the founder had no other number."
+        # Name the first cause that fits. In every case, also ask for a factor.
         if code_question:
             cause = suffixed(code_question, ".")
         elif end := suspicions.fitting_end(known, self.column):
@@ -561,16 +570,16 @@ class Conversion:
         self._refuse(finding.with_remedies(remedy), reasons.UNIT, is_guess=is_guess)
 
     def _has_other_coding(self, known: Numbers) -> bool:
-        """Return whether the numbers seem to code the answers differently from the job, such as 1/2
-        for 0/1. If so, add a problem. On weaker evidence, add a note and return False.
+        """Return whether the numbers seem to be other codes than the job's, such as 1/2 for 0/1. If
+        so, add a problem. On weaker evidence, add a note and return False.
         """
         if self.name in self.own.values or not len(known):
             return False
-        if not suspicions.are_answers([known.min(), known.max()]):
+        if not suspicions.are_answers([known.min(), known.max()]):  # codes are small integers
             return False
         own_numbers = numpy.unique(known).tolist()
         job_levels = sorted(self.column.levels)
-        # A code for a missing value is not one of the answers.
+        # Leave out codes for a missing value, such as 9, unless the job lists them.
         codes = suspicions.missing_codes(known)
         own_numbers = [
             number for number in own_numbers if number not in codes or number in job_levels

@@ -4,8 +4,8 @@ A column of numbers is an array. Any other column is dictionary-encoded, so a te
 once, however many rows have it.
 
 Whether 000071 is a number or an id depends on what the job says about the column. So a column can
-also give its cells exactly as they are `written`. Few columns need that, so their file is read
-again for it.
+also give its cells exactly as they are `written`. Few columns need that, so these texts are not
+kept, but read again on demand.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Cells:
 
     @property
     def as_texts(self) -> Cells:
-        """The same column with texts instead of numbers: 2.0 is '2'. Long codes keep all digits."""
+        """The same column with texts instead of numbers: 2.0 is '2'. Long ids keep all digits."""
         # Only the conversion is cached. Caching `self` would make a reference cycle, which keeps a
         # large column in memory long after its use.
         return self if self.numbers is None else self._numbers_as_texts
@@ -137,10 +137,10 @@ class Contents:
     # For each column: its cells without a stated type, as in a text file; None if there are none.
     columns: list[Cells | None]
     notes: list[str]  # remarks for the owner
-    # By the column's index: the cells whose type the file states. A sheet's column may mix both
-    # kinds. It is then in `columns` and in `typed`, and each has '' in the rows of the other.
+    # By the column's index: the cells whose type the file states. A spreadsheet's column may have
+    # both kinds of cells. It is then in `columns` and in `typed`, each with '' in the other's rows.
     typed: dict[int, Cells] = field(default_factory=dict)
-    separator: str = ""  # Between cells. It decides the decimal mark if no text shows that.
+    separator: str = ""  # Between cells. If the texts leave the decimal mark open, this decides.
     mark: str | None = None  # The decimal mark, if it is known.
     # Maps sorted row indices, which count from 0, to line numbers of the file.
     lines: Callable[[Sequence[int]], list[int]] = lambda rows: [row + 1 for row in rows]
@@ -157,12 +157,13 @@ class Contents:
         place = len(self.names)
         kinds = {type(cell) for cell in cells if cell != ""}
         self.names.append(name)
+        # Numbers and `Typed` texts go into `typed`, and plain texts into `columns`.
         if kinds <= {int, float}:
             numbers = [numpy.nan if cell == "" else cell for cell in cells]
             self.typed[place] = of_numbers(
                 numpy.array(numbers, numpy.float64), lambda: of_texts([*map(_all_digits, cells)])
             )
-        elif kinds != {str}:
+        elif kinds != {str}:  # beside texts, numbers are stored as texts too
             typed = ("" if type(cell) is str else _all_digits(cell) for cell in cells)
             self.typed[place] = of_texts([*typed])
         texts = [cell if type(cell) is str else "" for cell in cells] if str in kinds else None
@@ -179,7 +180,7 @@ def of_numbers(numbers: Numbers, exact: Callable[[], Cells]) -> Cells:
 
 
 def joined(texts: Cells, typed: Cells | None) -> Cells:
-    """Join the interpreted and the typed cells of a column."""
+    """Join a column's entries in `Contents.columns`, once interpreted, and `Contents.typed`."""
     if typed is None:
         return texts
     assert texts.places is not None
