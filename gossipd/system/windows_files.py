@@ -77,12 +77,12 @@ def create_private_folder(folder: Path) -> None:
 def make_private(path: Path) -> None:
     """Replace an ACL by the private one, which inherits nothing from the folder above. Windows
     passes it on to all that is in a folder."""
-    parts = win32security.DACL_SECURITY_INFORMATION
-    parts |= win32security.PROTECTED_DACL_SECURITY_INFORMATION
+    information = win32security.DACL_SECURITY_INFORMATION
+    information |= win32security.PROTECTED_DACL_SECURITY_INFORMATION
     with _os_errors(path):
         acl = _private_descriptor(is_folder=path.is_dir()).GetSecurityDescriptorDacl()
         win32security.SetNamedSecurityInfo(
-            str(path), win32security.SE_FILE_OBJECT, parts, None, None, acl, None
+            str(path), win32security.SE_FILE_OBJECT, information, None, None, acl, None
         )
 
 

@@ -74,8 +74,8 @@ class Estimate:
 
     def to_json(self) -> dict[str, float | None]:
         """Convert to JSON. If the interval does not hold, its fields are None."""
-        known = {"low": self.low, "high": self.high, "standard_error": self.standard_error}
-        return {"value": self.value, **(known if self.holds else dict.fromkeys(known))}
+        fields = {"low": self.low, "high": self.high, "standard_error": self.standard_error}
+        return {"value": self.value, **(fields if self.holds else dict.fromkeys(fields))}
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,13 +208,15 @@ class Blocks:
         self, measure: Measure, outputs: Tensor, figures_on_all: Mapping[str, float]
     ) -> dict[str, list[float]]:
         """Compute each figure's shift for each block; NaN where the figure is undefined."""
-        is_many = outputs.numel() > MANY_OUTPUTS
-        count = min(self.groups, BLOCKS_OF_MANY if is_many else BLOCKS)
+        has_many_outputs = outputs.numel() > MANY_OUTPUTS
+        count = min(self.groups, BLOCKS_OF_MANY if has_many_outputs else BLOCKS)
         if count < 2:
             return {name: [math.nan] for name in figures_on_all}
         # The jackknife makes one pass over nearly all records for each block. With many records,
         # measuring each block alone gives the same estimate in a single pass.
-        each_alone = is_many and min(self._groups_by_class.values()) >= MIN_IN_BLOCK * count
+        each_alone = (
+            has_many_outputs and min(self._groups_by_class.values()) >= MIN_IN_BLOCK * count
+        )
         block = self._group_position % count
         block_figures = []
         for number in range(count):
@@ -323,8 +325,8 @@ def _proportion_interval(proportion: float, moments: Moments, groups: int, recor
         effective_records *= (Z / student(freedom)) ** 2
     # Agresti & Coull: add Z² / 2, about two, successes and as many failures.
     middle = (proportion * effective_records + Z**2 / 2) / (effective_records + Z**2)
-    half = Z * math.sqrt(middle * (1 - middle) / (effective_records + Z**2))
-    return middle - half, middle + half
+    half_width = Z * math.sqrt(middle * (1 - middle) / (effective_records + Z**2))
+    return middle - half_width, middle + half_width
 
 
 def _margins_of_proportions(spread: Spread, other: Spread) -> Bounds:
@@ -356,9 +358,9 @@ def _margins(moments: Moments) -> Bounds:
     if not (error := moments.error):
         return 0.0, 0.0
     # Johnson's correction for skew. `third` is positive if the long tail is above the figure.
-    tail = abs(moments.third) * (2 * Z**2 + 1) / 6 * error
+    skew_correction = abs(moments.third) * (2 * Z**2 + 1) / 6 * error
     short = student(moments.count - 1) * error
-    long = _quantile(moments) * error + tail
+    long = _quantile(moments) * error + skew_correction
     return (short, long) if moments.third > 0 else (long, short)
 
 

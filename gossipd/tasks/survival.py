@@ -46,15 +46,15 @@ class Survival(Task):
         return sorted(kinds) == ["event", "number"]
 
     def targets(self, y: Tensor) -> Tensor:
-        form = "y must be [n, 2]: the time, then 1 for an event or 0 for a censored record"
+        expected = "y must be [n, 2]: the time, then 1 for an event or 0 for a censored record"
         if y.ndim != 2 or y.shape[1] != 2:
-            raise ValueError(f"{form}; it is {tuple(y.shape)}")
+            raise ValueError(f"{expected}; it is {tuple(y.shape)}")
         y = super().targets(y)
         time, event = y.unbind(1)
         if not ((event == 0) | (event == 1)).all():
             is_swapped = ((time == 0) | (time == 1)).all()
             why = "swap its columns" if is_swapped else "its second column has other numbers"
-            raise ValueError(f"{form}; {why}")
+            raise ValueError(f"{expected}; {why}")
         if negative := int((time < 0).sum()):
             raise ValueError(f"{negative} times in y are negative; correct or drop these samples")
         return y
@@ -127,7 +127,7 @@ class Survival(Task):
         """
         import torch
 
-        baseline = self._baseline or Baseline(0.0)
+        baseline = self._baseline or Baseline(typical=0.0)
         # The ratio compares with a record whose score is `typical`, the mean at the site.
         ratio = (outputs.double() - baseline.typical).clamp(-MAX_SCORE, MAX_SCORE).exp()
         hazards = ratio * ratio.new_tensor([hazard for _, hazard in baseline.hazards])

@@ -92,15 +92,15 @@ class Mirrors:
             if not is_shared:
                 continue
             self._prepared_paths.append(original)
-            shared = self._prepared.place_of(original)
-            shared.parent.mkdir(parents=True, exist_ok=True)
+            prepared_place = self._prepared.place_of(original)
+            prepared_place.parent.mkdir(parents=True, exist_ok=True)
             if entry in large:  # move it, and mirror it back for the first owner
-                entry.rename(shared)
-                first.add(shared, entry)
+                entry.rename(prepared_place)
+                first.add(prepared_place, entry)
             elif entry.is_dir():
-                shutil.copytree(entry, shared, symlinks=True)
+                shutil.copytree(entry, prepared_place, symlinks=True)
             else:  # not moved, because it may be a log that is still open
-                shutil.copy2(entry, shared)
+                shutil.copy2(entry, prepared_place)
 
     def prune(self, mirror: Mirror) -> None:
         """Keep only what an ended script has written."""

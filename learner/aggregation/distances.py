@@ -149,8 +149,8 @@ def _products(vectors: Tensor, point: Tensor | None, reference: int) -> Tensor:
 
 def _squares(products: Tensor) -> Tensor:
     """The squared distances ‖x_i − x_j‖² = P_ii + P_jj − 2 P_ij."""
-    own = products.diagonal()
-    squares = (own[:, None] + own - 2 * products).clamp_(min=0)
+    squared_norms = products.diagonal()
+    squares = (squared_norms[:, None] + squared_norms - 2 * products).clamp_(min=0)
     squares = torch.minimum(squares, squares.T)  # exactly symmetric
     squares.fill_diagonal_(0)
     return squares

@@ -162,8 +162,8 @@ def _distances(own: Tensor, received: Tensor) -> list[float]:
     step = max(1, CHUNK_VALUES // max(1, len(received)))
     for start in range(0, own.numel(), step):
         chunk = slice(start, start + step)
-        away = received[:, chunk] - own[chunk]
-        squares += torch.linalg.vector_norm(away, dim=1, dtype=torch.float64).square_()
+        differences = received[:, chunk] - own[chunk]
+        squares += torch.linalg.vector_norm(differences, dim=1, dtype=torch.float64).square_()
     return squares.sqrt_().tolist()
 
 

@@ -194,12 +194,12 @@ def least_spread(products: Tensor, squares: Tensor, f: int) -> list[int]:
     size = len(squares) - f
     # Get an upper bound of the least spread from n likely subsets: each row with its nearest rows.
     first_guesses = squares.argsort(dim=1, stable=True)[:, :size].sort(1).values
-    known_spread = float(_spreads(products, first_guesses).min()) * (1 + EQUAL)
+    spread_bound = float(_spreads(products, first_guesses).min()) * (1 + EQUAL)
     best_spread = math.inf
     chosen = list(range(size))
     # The spread of two rows is half their squared distance, and adding a row never lowers it. So a
     # subset within the bound has no squared distance above twice the bound.
-    candidates = _close_subsets(_far_sets(squares, 2 * known_spread), len(squares), f)
+    candidates = _close_subsets(_far_sets(squares, 2 * spread_bound), len(squares), f)
     while batch := list(islice(candidates, BATCH)):
         spreads = _spreads(products, torch.tensor(batch))
         batch_minimum = float(spreads.min())

@@ -281,10 +281,10 @@ class Algorithm(abc.ABC):
     def state(self, *, copy: bool = True) -> dict[str, Tensor]:
         """Everything that later rounds depend on: a copy, or the tensors themselves."""
         device = mixing_device(self)
-        kept = {f"memory.{name}": tensor.to(device) for name, tensor in self.memory.items()}
+        own_state = {f"memory.{name}": tensor.to(device) for name, tensor in self.memory.items()}
         if self.clock is not None:
-            kept |= {f"clock.{name}": tensor for name, tensor in self.clock.state().items()}
-        return {**self.trainer.state(copy=copy), **kept}
+            own_state |= {f"clock.{name}": tensor for name, tensor in self.clock.state().items()}
+        return {**self.trainer.state(copy=copy), **own_state}
 
     def savepoint(self, *, mixes: bool) -> Callable[[], None]:
         """Return a function that undoes the next `mix` (if `mixes` is true) or the next `local`.
@@ -312,8 +312,8 @@ class Algorithm(abc.ABC):
         self.trainer.restore(state)
         if self.clock is not None:
             self.clock.restore(select_prefix("clock.", state))
-        kept = select_prefix("memory.", state)
-        self.memory = {name: tensor.to(mixing_device(self)) for name, tensor in kept.items()}
+        memory = select_prefix("memory.", state)
+        self.memory = {name: tensor.to(mixing_device(self)) for name, tensor in memory.items()}
 
 
 def mixing_device(algorithm: Algorithm) -> torch.device:

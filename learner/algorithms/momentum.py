@@ -130,11 +130,11 @@ class QGDSGDm(Algorithm):
     def _correct_steps_ahead(self, ahead: Memory) -> None:
         """Change x and m̂ as if the steps `ahead` had begun with the momentum that is known now."""
         lr_sum, factor_in_momentum, factor_in_x = torch.split(ahead["ahead.factors"], 1, dim=1)
-        error = self._local_momentum.to(factor_in_x.device) - ahead["ahead.start"]
+        momentum_change = self._local_momentum.to(factor_in_x.device) - ahead["ahead.start"]
         self.trainer.put(
-            self.with_own_buffers((factor_in_x * error).to(self.x.device).add_(self.x))
+            self.with_own_buffers((factor_in_x * momentum_change).to(self.x.device).add_(self.x))
         )
-        momentum = ahead["ahead.local"] + factor_in_momentum * error
+        momentum = ahead["ahead.local"] + factor_in_momentum * momentum_change
         self.memory |= {LOCAL_MOMENTUM: momentum, LR_SUMS: self.memory[LR_SUMS] + lr_sum}
 
     def mix(self, mixed: Tensor) -> None:

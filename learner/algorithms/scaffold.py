@@ -386,12 +386,12 @@ class ScaffoldRound(Round):
         factors = gains.result(overlap_share(self.algorithm.settings)) * has_partner
         start = 0
         for part in self.weight_ranges:
-            of_range = capped[:, part]
-            for tensor, values in gains.tensors_in(shifted(part, start - part.start)):
+            corrections = capped[:, part]
+            for index, columns in gains.tensors_in(shifted(part, start - part.start)):
                 # For one peer, a scalar saves a float32 copy of the tensor.
-                factor = factors[0, tensor] if len(factors) == 1 else factors[:, tensor, None]
-                of_range[:, values].mul_(factor)
-            start += of_range.shape[1]
+                factor = factors[0, index] if len(factors) == 1 else factors[:, index, None]
+                corrections[:, columns].mul_(factor)
+            start += corrections.shape[1]
 
     def _gradient(self) -> Tensor:
         """Return the round's mean gradient d, or a view of zeros if it had none."""

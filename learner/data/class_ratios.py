@@ -197,7 +197,7 @@ def _too_few(
         for size, row in zip(sizes, proportions, strict=True)
     ]
     scarce_classes = _exceeded(exact, available)
-    counted = ", ".join(
+    shortages = ", ".join(
         f"class {label} has {available[label]} samples, but {math.ceil(needed)} are requested"
         for label, needed in scarce_classes.items()
     )
@@ -213,7 +213,7 @@ def _too_few(
         advice = f"with these ratios multiply the fractions by at most {_rounded_down(scale)}"
     if scale:
         advice += ", or set partition.overlap = true, so that samples are shared and repeated"
-    return LearnerError("data", f"too few samples for partition.ratios: {counted}; {advice}")
+    return LearnerError("data", f"too few samples for partition.ratios: {shortages}; {advice}")
 
 
 def _rounded_down(value: Fraction) -> str:

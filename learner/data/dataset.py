@@ -237,7 +237,7 @@ def load_for_run(
     if source == "none":  # a job without data gets an empty data set
         nothing = torch.empty(0, 1)
         labels = torch.empty(0, dtype=torch.long)
-        return Dataset(nothing, labels, nothing, labels, 2), None
+        return Dataset(nothing, labels, nothing, labels, classes=2), None
     from learner.data.loading import read_and_split
 
     return read_and_split(

@@ -83,12 +83,10 @@ def read_and_split(
         arrays.refuse_deciding_image(raw.x, source)
     # The main samples decide this for the test samples too, which may all be dark.
     have_pixels = arrays.have_pixels(raw.x, source)
-    prepared = partial(
-        samples, target=data.target, have_pixels=have_pixels, preparation=preparation
-    )
-    sample_sets = [prepared(raw.x, raw.y, source)]
+    prepare = partial(samples, target=data.target, have_pixels=have_pixels, preparation=preparation)
+    sample_sets = [prepare(raw.x, raw.y, source)]
     if raw.x_test is not None and raw.y_test is not None:
-        sample_sets.append(prepared(raw.x_test, raw.y_test, f"{source} (test samples)"))
+        sample_sets.append(prepare(raw.x_test, raw.y_test, f"{source} (test samples)"))
     # Step 3: split.
     records, notes = _records(raw, sample_sets, source, preparation, identify=identify)
     wanted = _wanted(raw, sample_sets, data, seed, by_record=by_record)
@@ -134,11 +132,13 @@ def _records(
     by_set = []
     notes = []
     sources_and_sets = zip((raw.x, raw.x_test), sample_sets, raw.groups, strict=False)
-    for place, (x, (_, y), ids) in enumerate(sources_and_sets):
-        records = raw.records[place] if raw.records else of_sources.of_inputs(x, may_read=identify)
+    for set_index, (x, (_, y), ids) in enumerate(sources_and_sets):
+        records = (
+            raw.records[set_index] if raw.records else of_sources.of_inputs(x, may_read=identify)
+        )
         if records.targets is None:
             records = replace(records, targets=digests.of_rows(y.numpy()))
-        name = "groups of the test samples" if place else "groups"
+        name = "groups of the test samples" if set_index else "groups"
         if ids is not None and not identify:
             notes.append(f"{name} count only with data.preparation = {BY_RECORD}")
         elif ids is not None:

@@ -243,23 +243,25 @@ def _two_moons(options: dict[str, Any]) -> Raw:
                 f"known: {', '.join(defaults)}",
             ),
         )
-    chosen = {**defaults, **options}
+    parameters = {**defaults, **options}
     try:
         # A size may also be a pair: one for each half circle.
         per_peer, held_out = (
-            numpy.array(chosen[key], float) for key in ("samples", "test_samples")
+            numpy.array(parameters[key], float) for key in ("samples", "test_samples")
         )
-        peers = int(chosen["peers"])
+        peers = int(parameters["peers"])
         count = abs(peers * per_peer).sum() + abs(held_out).sum()
         if peers > MAX_MOON_PEERS or count > MAX_MOON_SAMPLES:
             limit = f"{MAX_MOON_PEERS:,} peers and {MAX_MOON_SAMPLES:,} samples in all"
             raise ValueError(f"the limit is {limit}; ask for fewer")
         moons = [
-            make_moons(chosen["samples"], noise=chosen["noise"], random_state=peer)
-            for peer in range(chosen["peers"])
+            make_moons(parameters["samples"], noise=parameters["noise"], random_state=peer)
+            for peer in range(parameters["peers"])
         ]
         x_test, y_test = make_moons(
-            chosen["test_samples"], noise=chosen["noise"], random_state=chosen["test_seed"]
+            parameters["test_samples"],
+            noise=parameters["noise"],
+            random_state=parameters["test_seed"],
         )
     except (TypeError, ValueError, OverflowError) as error:
         raise LearnerError("data", f"data.options: two-moons cannot be made: {error}") from error
@@ -294,12 +296,12 @@ def _torchvision(source: str, data_dir: str, *, download: bool) -> Raw:
         train = dataset_class(root, train=True, download=download)
         test = dataset_class(root, train=False, download=download)
     except Exception as error:
-        looked = (root / TORCHVISION[source]).absolute()
+        folder = (root / TORCHVISION[source]).absolute()
         advice = "check the network, or" if download else "set data.download = true, or"
         raise LearnerError(
             "data",
             Message(
-                f"{source} could not be read from {looked} ({error})",
+                f"{source} could not be read from {folder} ({error})",
                 f"{advice} put its unpacked files there",
             ),
         ) from error

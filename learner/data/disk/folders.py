@@ -388,8 +388,8 @@ def _labelled(
 
     path = content.split_folders[index]
     folders = content.images[index]
-    known = {_class_name(name, preparation): label for label, name in enumerate(names)}
-    if extra := folders.keys() - known.keys():
+    label_by_class = {_class_name(name, preparation): label for label, name in enumerate(names)}
+    if extra := folders.keys() - label_by_class.keys():
         raise LearnerError(
             "data",
             Message(
@@ -403,7 +403,7 @@ def _labelled(
         )
     files = []
     labels = []
-    for name, label in known.items():
+    for name, label in label_by_class.items():
         if (images := folders.get(name)) is None:
             continue  # a test set or a peer may lack a class
         if not images:

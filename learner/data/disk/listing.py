@@ -211,7 +211,7 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
     folder_indices = {folder: folder_index for folder_index, folder in enumerate(folders)}
     # Outside the class folders, a link to a folder is followed only if it is a class folder or a
     # split folder itself.
-    needed = {*folders, *(folder.parent for folder in folders)}
+    class_and_split_folders = {*folders, *(folder.parent for folder in folders)}
     top = os.path.realpath(root)
     waiting = [_Entry(root, top, folder_indices.get(root), FOLDER)]
     links: deque[_Entry] = deque()
@@ -252,7 +252,7 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
                 yield _Entry(child.path, child.real, child.folder_index, is_hidden=True)
             elif (
                 child.folder_index is None
-                and child.path not in needed
+                and child.path not in class_and_split_folders
                 and os.path.isdir(child.path)
             ):
                 yield _Entry(

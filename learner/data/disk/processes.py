@@ -143,13 +143,13 @@ def _adapt_data_loaders() -> None:
         # test, because "spawn" also starts a process that tracks the lock.
         get_context("fork" if "fork" in get_all_start_methods() else "spawn").Lock()
         return
-    begin = DataLoader.__iter__
+    original_iter = DataLoader.__iter__
 
     def without_workers(loader: DataLoader[Any]) -> Any:
         if loader.num_workers:
             log.warning("there is no shared memory here, so a DataLoader reads without its workers")
             loader.num_workers = loader.timeout = 0
-        return begin(loader)
+        return original_iter(loader)
 
     DataLoader.__iter__ = without_workers  # type: ignore[method-assign]
 

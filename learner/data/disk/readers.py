@@ -135,7 +135,7 @@ class FromDataset:
         self._source = source
         self._seed = seed
         self._preparation = preparation
-        stored = self._stored(torch.tensor([0]), 0)
+        stored = self._stored(torch.tensor([0]), epoch=0)
         self.has_channels_last = arrays.has_channels_last(stored)
         first = arrays.inputs(stored, source, preparation=preparation)
         self.shape: tuple[int, ...] = (len(dataset), *first.shape[1:])
@@ -148,7 +148,7 @@ class FromDataset:
         """Return the samples without the preparation, for hashing. The Dataset's random transforms
         always get the seed 0, so a sample has the same values at any position and in every job.
         """
-        return torch.stack([self._x(index, 0) for index in chosen.tolist()]).float()
+        return torch.stack([self._x(index, seed=0) for index in chosen.tolist()]).float()
 
     def targets(self) -> Any:
         """The y of all samples: the data set's attribute `targets`, else every sample is read."""
@@ -191,8 +191,8 @@ class FromDataset:
 
 @contextmanager
 def _seeded(seed: int) -> Iterator[None]:
-    of_python = random.getstate()
-    of_numpy = numpy.random.get_state()
+    python_state = random.getstate()
+    numpy_state = numpy.random.get_state()
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(seed)
         random.seed(seed)
@@ -200,5 +200,5 @@ def _seeded(seed: int) -> Iterator[None]:
         try:
             yield
         finally:
-            random.setstate(of_python)
-            numpy.random.set_state(of_numpy)
+            random.setstate(python_state)
+            numpy.random.set_state(numpy_state)

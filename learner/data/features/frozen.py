@@ -113,22 +113,22 @@ class Frozen:
         damaged: dict[Path, PictureDamaged] = {}
         # `least_side` is 0 in the versions of the preparation that never reduce a JPEG.
         may_reduce = least_side(look.preparation) > 0
-        reduced = OF_REDUCED if may_reduce else b""
+        reduced_prefix = OF_REDUCED if may_reduce else b""
 
         def stamp(index: int) -> bytes:
-            return reduced + _stamp(files[index], look)
+            return reduced_prefix + _stamp(files[index], look)
 
         def key(index: int) -> bytes:
-            return self._key_prefix + reduced + _key(files[index], look)
+            return self._key_prefix + reduced_prefix + _key(files[index], look)
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
             pixel_hashes: dict[int, bytes] = {}
 
             def readable() -> Iterator[Any]:
                 """Yield the intact pictures, and fill in `pixel_hashes` and `damaged`."""
-                some = [files[index] for index in batch]
+                batch_files = [files[index] for index in batch]
                 for index, decoded in zip(
-                    batch, with_pixel_hashes(some, look, encoder.side), strict=True
+                    batch, with_pixel_hashes(batch_files, look, encoder.side), strict=True
                 ):
                     if isinstance(decoded, PictureDamaged):
                         damaged[files[index]] = decoded
@@ -200,13 +200,13 @@ class Frozen:
 
         file = self._folder / FILE
         # A damaged cache is deleted, so try a second time.
-        for is_last in (False, True):
+        for is_last_try in (False, True):
             try:
                 with contextlib.closing(Store(file, self._source)) as store:
                     self._fill(kind, store, put, load, costs)
                 break
             except Damaged as error:
-                if is_last:
+                if is_last_try:
                     message = f"{file} is damaged again and again ({error}); check the disk"
                     raise LearnerError("disk", message) from None
                 self.notes.append(f"the stored features were damaged ({error}), and computed anew")

@@ -131,7 +131,7 @@ def halves(digests: Digests) -> tuple[Digests, Digests]:
 def total(digests: Digests) -> str:
     """Combine digests into one that does not depend on their order: the sum of their hashes."""
     blocks = (digests[begin : begin + BLOCK] for begin in range(0, len(digests), BLOCK))
-    return f"{sum(int(mixed(block, 1).sum()) for block in blocks) % 2**64:016x}"
+    return f"{sum(int(mixed(block, salt=1).sum()) for block in blocks) % 2**64:016x}"
 
 
 def among(digests: Digests, known: Digests) -> Mask:

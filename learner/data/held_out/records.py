@@ -106,8 +106,8 @@ class Records:
         """Number equal records, and so give them different keys. `is_test` marks the source's own
         test set, whose records are numbered separately.
         """
-        alike = self.contents if is_test is None else self.contents + is_test
-        return replace(self, keys=digests.numbered(alike), has_halves=False)
+        identities = self.contents if is_test is None else self.contents + is_test
+        return replace(self, keys=digests.numbered(identities), has_halves=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -257,7 +257,7 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
         return drawing.by_position(wanted.strata[:rows], fraction, old_run.seed)
 
     held = held_of(count) if wanted.is_test is None else wanted.is_test
-    history = _next_history(records, held.astype(numpy.uint8), None)
+    history = _next_history(records, held.astype(numpy.uint8), before=None)
     history = replace(
         history, share=min(old_run.holdout, wanted.most / count), held_out_by="position"
     )
@@ -306,14 +306,14 @@ def _from_summary(
     reading = _hash_of_reading(records, fixed_held_out, summary.share)
     if one_way(reading) != summary.reading:
         return None
-    hashed = _next_history(records, summary.sides, None)
+    rebuilt = _next_history(records, summary.sides, before=None)
     return replace(
         summary,
-        keys=hashed.keys,
-        groups=hashed.groups,
-        names=hashed.names,
+        keys=rebuilt.keys,
+        groups=rebuilt.groups,
+        names=rebuilt.names,
         reading=reading,
-        fingerprint=hashed.fingerprint,
+        fingerprint=rebuilt.fingerprint,
     )
 
 

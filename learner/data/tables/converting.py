@@ -123,10 +123,10 @@ class Conversion:
         self._check_brackets()
         # Report a spreadsheet's errors, such as #DIV/0!. Check that some row has the error, because
         # `cells.texts` may also list texts that occur only in other chunks of a long file.
-        listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)
-        if errors := [text for text in listed if cells.rows_with([text]).any()]:
-            places = self.table.places(cells.rows_with(errors))
-            message = Message(f"spreadsheet errors are missing values: {named(errors)} ({places})")
+        error_texts = filter(rules.SHEET_ERROR.fullmatch, cells.texts)
+        if errors := [text for text in error_texts if cells.rows_with([text]).any()]:
+            lines = self.table.places(cells.rows_with(errors))
+            message = Message(f"spreadsheet errors are missing values: {named(errors)} ({lines})")
             self.notes.append(Note(self.name, message, names_lines=True))
         if self.column.kind == "category":
             return self._category(cells)
@@ -427,8 +427,10 @@ class Conversion:
             self.notes.append(Note(self.name, question))
         if self.column.spread and suspicions.are_far(median, self.column):
             typical_date = date_text(round(self.column.typical))
-            both = f"about {date_text(round(median))} here, {typical_date}"
-            self._note(f"{both} in the job", "check the years", page=f"{both} in the study")
+            comparison = f"about {date_text(round(median))} here, {typical_date}"
+            self._note(
+                f"{comparison} in the job", "check the years", page=f"{comparison} in the study"
+            )
         return values
 
     def _ask_for_date_origin(self, example: float, likely: str) -> None:
@@ -534,9 +536,9 @@ class Conversion:
         `code_question` asks about codes for missing values, or is empty.
         """
         median, typical = suspicions.middle(known, self.column)
-        both = f"{number_text(float(f'{median:.3g}'))} here, {number_text(typical)}"
-        text = f"{both} in the job{ratio_text.rstrip()}:"
-        page = f"{both} in the study{ratio_text.rstrip()}:"
+        comparison = f"{number_text(float(f'{median:.3g}'))} here, {number_text(typical)}"
+        text = f"{comparison} in the job{ratio_text.rstrip()}:"
+        page = f"{comparison} in the study{ratio_text.rstrip()}:"
         # With a median of 0, the zeros may stand for missing values.
         if not code_question and median == 0:
             code_question = self._question_about_codes([0.0], known)

@@ -61,7 +61,7 @@ class Cells:
         has_lost_digits = self.are_codes and (abs(different) >= EXACT).any()
         if has_lost_digits and not (different > numpy.floor(different)).any():
             return self.written.with_texts(lambda text: "" if is_missing(text) else text)
-        return Cells(None, tuple(map(number_text, different.tolist())), places)
+        return Cells(texts=tuple(map(number_text, different.tolist())), places=places)
 
     @cached_property
     def written(self) -> Cells:
@@ -72,7 +72,7 @@ class Cells:
         if self.numbers is None:
             return self
         different, places = numpy.unique(self.numbers, return_inverse=True)
-        return Cells(None, tuple(map(_all_digits, different.tolist())), places)
+        return Cells(texts=tuple(map(_all_digits, different.tolist())), places=places)
 
     @cached_property
     def counts(self) -> dict[str, int]:
@@ -154,18 +154,18 @@ class Contents:
 
     def add(self, name: str, cells: Sequence[float | str]) -> None:
         """Append a column of numbers, texts and `Typed` texts; '' is an empty cell."""
-        place = len(self.names)
+        column_index = len(self.names)
         kinds = {type(cell) for cell in cells if cell != ""}
         self.names.append(name)
         # Numbers and `Typed` texts go into `typed`, and plain texts into `columns`.
         if kinds <= {int, float}:
             numbers = [numpy.nan if cell == "" else cell for cell in cells]
-            self.typed[place] = of_numbers(
+            self.typed[column_index] = of_numbers(
                 numpy.array(numbers, numpy.float64), lambda: of_texts([*map(_all_digits, cells)])
             )
         elif kinds != {str}:  # beside texts, numbers are stored as texts too
             typed = ("" if type(cell) is str else _all_digits(cell) for cell in cells)
-            self.typed[place] = of_texts([*typed])
+            self.typed[column_index] = of_texts([*typed])
         texts = [cell if type(cell) is str else "" for cell in cells] if str in kinds else None
         self.columns.append(None if texts is None else of_texts(texts))
 
@@ -195,7 +195,7 @@ def of_texts(texts: Sequence[str]) -> Cells:
     """Build a column from one text for each row."""
     different: dict[str, int] = {}
     places = [different.setdefault(text, len(different)) for text in texts]
-    return Cells(None, tuple(different), numpy.array(places, numpy.int64))
+    return Cells(texts=tuple(different), places=numpy.array(places, numpy.int64))
 
 
 def of_places(texts: Iterable[str], places: Places | None) -> Cells:
@@ -204,8 +204,8 @@ def of_places(texts: Iterable[str], places: Places | None) -> Cells:
     different: dict[str, int] = {}
     new_places = [different.setdefault(text, len(different)) for text in texts]
     if len(different) == len(new_places):  # no text repeats, so the places stay
-        return Cells(None, tuple(different), places)
-    return Cells(None, tuple(different), numpy.array(new_places, numpy.int64)[places])
+        return Cells(texts=tuple(different), places=places)
+    return Cells(texts=tuple(different), places=numpy.array(new_places, numpy.int64)[places])
 
 
 def _all_digits(cell: float | str) -> str:
