@@ -79,13 +79,12 @@ class Raw:
     y: Any
     x_test: Any = None
     y_test: Any = None
-    # The fraction to hold out, which is then chosen with a fixed seed. None for the job's
-    # `data.holdout`.
+    # A fraction to hold out in every job, with a fixed seed; None for the job's `data.holdout`.
     holdout: float | None = None
     names: tuple[str, ...] = ()  # The names of the classes.
     inputs: tuple[str, ...] = ()  # The names of the inputs, if the job does not have them.
     notes: tuple[Message | str, ...] = ()
-    look: folders.Look | None = None  # How a picture becomes such a sample.
+    look: folders.Look | None = None  # For pictures: the size, colours and white of the inputs.
     # The mean and the deviation with which pixels from 0 to 1 were normalised.
     normal: tuple[float, float] | None = None
     depends_on_preparation: bool = False  # Versions 1 and 2 would give different inputs.
@@ -147,7 +146,7 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
     renamed = own.classes_by_folder(data.classes)
     folder = folders.read(path, data.classes, look, decode=encoding is None, renamed=renamed)
     files = [file for file_set in folder.files for file in file_set.paths]
-    # Refuse segmentation masks, and pictures whose brightness is far from what the job states.
+    # Refuse segmentation masks among the pictures, and a brightness that is far from the job's.
     if look.preparation >= WHOLE and (
         why := masks.in_folder(path, files, [*data.classes, *renamed])
     ):
@@ -198,7 +197,7 @@ def _encoded(
 
 
 def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) -> Raw:
-    """Read a table: by the job's descriptions of its columns, or else as plain numbers."""
+    """Read a table: by the job's `data.columns`, or without these as plain numbers."""
     from learner.data.tables import source as tables  # imported here: pyarrow takes a moment
 
     if data.columns:
@@ -207,9 +206,9 @@ def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) 
         table = tables.of_numbers(path, data, own)
     x, y = (torch.from_numpy(array) for array in (table.x, table.y))
     raw = Raw(x, y, names=table.classes, inputs=table.inputs, notes=table.notes)
-    if (converted := table.by_columns) is None:
+    if (converted := table.by_columns) is None:  # plain numbers give nothing more
         return raw
-    if picture_columns(data.columns):
+    if picture_columns(data.columns):  # some cells name the files of pictures
         raw = replace(raw, look=folders.Look.of(data))
     without_target = converted.rows_without_target
     return replace(
@@ -244,23 +243,25 @@ def _two_moons(options: dict[str, Any]) -> Raw:
                 f"known: {', '.join(defaults)}",
             ),
         )
-    chosen = {**defaults, **options}
+    parameters = {**defaults, **options}
     try:
         # A size may also be a pair: one for each half circle.
         per_peer, held_out = (
-            numpy.array(chosen[key], float) for key in ("samples", "test_samples")
+            numpy.array(parameters[key], float) for key in ("samples", "test_samples")
         )
-        peers = int(chosen["peers"])
+        peers = int(parameters["peers"])
         count = abs(peers * per_peer).sum() + abs(held_out).sum()
         if peers > MAX_MOON_PEERS or count > MAX_MOON_SAMPLES:
             limit = f"{MAX_MOON_PEERS:,} peers and {MAX_MOON_SAMPLES:,} samples in all"
             raise ValueError(f"the limit is {limit}; ask for fewer")
         moons = [
-            make_moons(chosen["samples"], noise=chosen["noise"], random_state=peer)
-            for peer in range(chosen["peers"])
+            make_moons(parameters["samples"], noise=parameters["noise"], random_state=peer)
+            for peer in range(parameters["peers"])
         ]
         x_test, y_test = make_moons(
-            chosen["test_samples"], noise=chosen["noise"], random_state=chosen["test_seed"]
+            parameters["test_samples"],
+            noise=parameters["noise"],
+            random_state=parameters["test_seed"],
         )
     except (TypeError, ValueError, OverflowError) as error:
         raise LearnerError("data", f"data.options: two-moons cannot be made: {error}") from error
@@ -295,12 +296,12 @@ def _torchvision(source: str, data_dir: str, *, download: bool) -> Raw:
         train = dataset_class(root, train=True, download=download)
         test = dataset_class(root, train=False, download=download)
     except Exception as error:
-        looked = (root / TORCHVISION[source]).absolute()
+        folder = (root / TORCHVISION[source]).absolute()
         advice = "check the network, or" if download else "set data.download = true, or"
         raise LearnerError(
             "data",
             Message(
-                f"{source} could not be read from {looked} ({error})",
+                f"{source} could not be read from {folder} ({error})",
                 f"{advice} put its unpacked files there",
             ),
         ) from error
@@ -392,6 +393,7 @@ def _datasets(
                 preparation=preparation,
             )
         x_and_y += [x, reader.targets()]
+    # Hash the samples only if the split needs that, because it may read the whole Dataset.
     pairs = zip(datasets, readers, strict=True) if identify else ()
     records_and_notes = [
         of_sources.of_dataset(dataset, reader, reference) for dataset, reader in pairs

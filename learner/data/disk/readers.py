@@ -28,8 +28,8 @@ IN_MEMORY_BYTES = 1 << 30  # measured as float32
 SAMPLED = 100  # the number of images from which a mapped array's pixel range is guessed
 
 Epoch = int | Sequence[int]
-"""What decides the random changes of samples: the epoch's number, from 1 (0 is for evaluation), or
-with differential privacy a secret number for each sample that is read."""
+"""What seeds the random augmentation of samples. It is the epoch's number, from 1, or 0 for an
+evaluation. With differential privacy, it is a secret number for each sample that is read."""
 
 
 class Reader(Protocol):
@@ -49,7 +49,8 @@ Inputs = Tensor | Reader
 
 
 def sample_seeds(seed: int, purpose: str, chosen: Tensor, epoch: Epoch) -> list[int]:
-    """Return the seed for the random augmentation of each chosen sample.
+    """Return a seed for the random augmentation of each chosen sample. Each `purpose` gets other
+    seeds. They do not depend on the peer (`seeds.SHARED`).
 
     If `epoch` has secrets, a seed must not depend on the sample's index. One added record shifts
     the indices of all later ones, and would change their augmentation in a way that others can
@@ -95,6 +96,7 @@ class Mapped:
         self._array = array
         self._source = source
         self._preparation = preparation
+        # `have_pixels` says whether values are pixels up to 255, which must be scaled to [0, 1].
         # All batches must be scaled alike, so decide once, by images from all over the file.
         some = array[:: max(1, len(array) // SAMPLED)]
         self.have_pixels = arrays.have_pixels(some[:SAMPLED], source)
@@ -133,7 +135,7 @@ class FromDataset:
         self._source = source
         self._seed = seed
         self._preparation = preparation
-        stored = self._stored(torch.tensor([0]), 0)
+        stored = self._stored(torch.tensor([0]), epoch=0)
         self.has_channels_last = arrays.has_channels_last(stored)
         first = arrays.inputs(stored, source, preparation=preparation)
         self.shape: tuple[int, ...] = (len(dataset), *first.shape[1:])
@@ -146,7 +148,7 @@ class FromDataset:
         """Return the samples without the preparation, for hashing. The Dataset's random transforms
         always get the seed 0, so a sample has the same values at any position and in every job.
         """
-        return torch.stack([self._x(index, 0) for index in chosen.tolist()]).float()
+        return torch.stack([self._x(index, seed=0) for index in chosen.tolist()]).float()
 
     def targets(self) -> Any:
         """The y of all samples: the data set's attribute `targets`, else every sample is read."""
@@ -156,6 +158,7 @@ class FromDataset:
         return numpy.array([numpy.asarray(self._sample(index, seed)[1]) for index, seed in seeded])
 
     def _stored(self, chosen: Tensor, epoch: Epoch) -> Tensor:
+        """Return the inputs as the Dataset gives them in this epoch, before the preparation."""
         seeded = zip(
             chosen.tolist(), sample_seeds(self._seed, "sample", chosen, epoch), strict=True
         )
@@ -188,8 +191,8 @@ class FromDataset:
 
 @contextmanager
 def _seeded(seed: int) -> Iterator[None]:
-    of_python = random.getstate()
-    of_numpy = numpy.random.get_state()
+    python_state = random.getstate()
+    numpy_state = numpy.random.get_state()
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(seed)
         random.seed(seed)
@@ -197,5 +200,5 @@ def _seeded(seed: int) -> Iterator[None]:
         try:
             yield
         finally:
-            random.setstate(of_python)
-            numpy.random.set_state(of_numpy)
+            random.setstate(python_state)
+            numpy.random.set_state(numpy_state)
