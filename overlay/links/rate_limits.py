@@ -2,11 +2,11 @@
 
 Rules kept here:
 - an honest peer stays far below every limit. Each rate is a multiple of the most that an honest
-  peer sends. Each burst covers what an honest peer may have sent while this process was stopped;
+  peer sends. Each burst covers the messages that pile up while this process is suspended;
 - a peer that sends ten thousand messages per second exceeds a limit within half a second;
 - messages are counted per peer, not per link: reconnecting does not refill the buckets.
 
-Source: the token bucket of RFC 2697, section 3, with one colour.
+Source: the token bucket of RFC 2697, section 3.
 """
 
 from __future__ import annotations
@@ -28,12 +28,13 @@ from overlay.wire.messages import (
     Want,
 )
 
-# What a bucket counts: a message class, or one of the names STRAY, CONTROL_BYTES, PUNCH and CALL.
+# What a bucket counts: a message class, or one of the four names below.
 Kind = type[Any] | str
 
-CONTROL_BYTES = "bytes"
-PUNCH = "punches"
-CALL = "calls"
+CONTROL_BYTES = "bytes"  # the bytes of all messages on the control link
+PUNCH = "punches"  # the rings that ask this peer for hole punching
+CALL = "calls"  # a member's requests to this peer as a relay
+# STRAY (imported) counts the messages on a data link whose transfer is over or unknown.
 
 MIB = 1024 * 1024
 
@@ -46,54 +47,48 @@ class Allowance:
     burst: float
 
 
-# A link survives at most silence_longest_s without a message, which is 8.5 s with the profile `wan`
-# of `overlay.timing`. A process that was stopped for that time then receives all its messages at
-# once.
+# For how many seconds messages can pile up. If this process is suspended for longer, its neighbours
+# close their links (`silence_longest_s` in `overlay.timing`: 8.5 s with the slowest profile).
 BACKLOG_S = 10
 # The most rounds per second of an honest peer: 40 were measured with tiny models (14,500 in 6
 # minutes), and a round between two processes takes 5 ms even without any computation.
 MAX_ROUNDS_PER_S = 200
-# In a round, a partner sends 2 notes and 2 requests for blobs. Each request that is
-# declined or cancelled can cause one stray message, which arrives after its transfer has ended. So
-# each of these three kinds gets 2 per round, and 2.5 is a safety factor.
+# For notes, requests for blobs (Want) and stray messages. In a round, a partner sends 2 notes and 2
+# requests, and each request can cause one stray message. The 2.5 is a safety factor.
 ROUND_ALLOWANCE = Allowance(rate=2.5 * 2 * MAX_ROUNDS_PER_S, burst=2 * MAX_ROUNDS_PER_S * BACKLOG_S)
 
 DEFAULT_ALLOWANCES: Mapping[Kind, Allowance] = MappingProxyType(
     {
         # Honest: 1 or 2 per second, and up to 20 more per second during a suspicion.
         Heartbeat: Allowance(rate=50, burst=22 * BACKLOG_S),
-        # Honest: 20 batches per second, with up to 4 messages on average. The burst is 1.5 times
-        # the sum of two worst cases. If half of 10,000 peers die, each with a dozen accusations and
-        # two changes of state, that is 550 messages. If all of them change their entries, of the
-        # largest size, that is 710 messages.
+        # Honest: 20 batches per second, with up to 4 messages on average. Among 10,000 peers, the
+        # death of half of them takes 550 messages, and new entries of the largest size for all take
+        # 710. The burst is about 1.5 times the sum of both.
         News: Allowance(rate=200, burst=2000),
-        # Honest: one per round trip (0.1 s). The rate is only twice that, because the answer may be
-        # this peer's whole table.
+        # Asks for a part of the member table. Honest: one per round trip (0.1 s). The rate is only
+        # twice that, because the answer may be the whole table.
         SyncRequest: Allowance(rate=20, burst=10 * BACKLOG_S),
-        # A table of 10,000 members has 79 pages with one address per member, and 710 pages with the
-        # largest entries. Tables that remain different are requested again, so the burst is about
-        # five times 710.
+        # Answers a SyncRequest. A table of 10,000 members takes 79 to 710 messages, by the size of
+        # its entries. It may be requested again, so the burst allows five of the largest.
         SyncPage: Allowance(rate=400, burst=4000),
         # Honest: one per minute and link, and a peer may reconnect a few times per second.
         Clock: Allowance(rate=20, burst=20 * BACKLOG_S),
-        # Each neighbour behind a relay needs two connections, and failed dials are repeated with
-        # growing pauses.
+        # Each link through a relay needs two connections (control and data), and failed dials are
+        # repeated with growing pauses.
         Ring: Allowance(rate=5, burst=100),
-        CALL: Allowance(rate=2, burst=50),  # one member's requests to this peer as a relay
-        # Rings for hole punching. The rate is low, because each makes this peer dial an address of
-        # the neighbour's choice several times.
+        CALL: Allowance(rate=2, burst=50),
+        # The rate is low, because each punch makes this peer dial an address of the neighbour's
+        # choice several times.
         PUNCH: Allowance(rate=0.1, burst=20),
         Note: ROUND_ALLOWANCE,
-        # On the data link.
         Want: ROUND_ALLOWANCE,
         STRAY: ROUND_ALLOWANCE,
-        # The bytes of all control messages. A table of 10,000 members has 1.3 MB (20 MB with the
-        # largest entries), and 30 peers that are all neighbours send notes of 0.4 MB per second at
-        # MAX_ROUNDS_PER_S.
+        # A table of 10,000 members has 1.3 MB (20 MB with the largest entries), and 30 peers that
+        # are all neighbours send notes of 0.4 MB per second at MAX_ROUNDS_PER_S.
         CONTROL_BYTES: Allowance(rate=8 * MIB, burst=64 * MIB),
     }
 )
-# All other kinds together, for example the revocations of a whole network at once.
+# For all other message classes together. The burst allows the revocations of a whole network.
 OTHERS = Allowance(rate=200, burst=4000)
 
 
@@ -101,7 +96,7 @@ OTHERS = Allowance(rate=200, burst=4000)
 class Limits:
     """The limits for all peers.
 
-    - `allowances`: the allowance for each kind of message. The remaining kinds share OTHERS;
+    - `allowances`: the allowance for each kind;
     - `peers`: for how many peers the buckets are kept (1 KiB each). The least recently used peer is
       removed first.
     """
@@ -118,7 +113,7 @@ class TokenBucket:
     def __init__(self, allowance: Allowance) -> None:
         self.allowance = allowance
         self._tokens = allowance.burst
-        self._at: float | None = None
+        self._at: float | None = None  # when tokens were last added
 
     def take(self, amount: float, now: float) -> bool:
         """Take `amount` tokens if there are enough. Returns whether there were."""

@@ -4,7 +4,7 @@ Four kinds of targets are dialled:
 - neighbours to which this peer needs a link, and has none;
 - seeds;
 - absent members, so that a split network can reunite (`redials` chooses them);
-- members whose reported failure must be verified. The single dial that does so is a *check*.
+- members that get a *check*: a single dial, which verifies a reported failure or tries a relay.
 
 Rules kept here:
 - there is one dial per target at a time. The wait after a failure grows exponentially, with jitter;
@@ -13,11 +13,10 @@ Rules kept here:
   only one of the two can dial;
 - the first dial after a lost link is *quick*: it has a short timeout and is repeated at once,
   because a dying process may still accept a connection;
-- seeds are dialled while this peer has no link at all, and once for each call of `ask`. While this
-  peer has links, a seed is dialled as rarely as an absent member, until the member at its address
-  is live;
+- a seed is dialled when it is given, and while this peer has no link. Later, it gets a rare *retry*
+  as long as no live member has its address, because it may be in another part of a split network;
 - checks start one after the other, so a malicious peer that reports all members as dead causes only
-  a few dials per second. The order is random, so that peers with the same doubts share the work.
+  a few dials per second. The order is random, so that peers with the same checks share the work.
 """
 
 from __future__ import annotations
@@ -33,8 +32,8 @@ from overlay.machine.redials import Redials
 from overlay.membership.table import Membership
 from overlay.timing import Profile
 
-# How many members are verified at once. More than one, because a dial of a dead member may take its
-# whole timeout.
+# How many checks run at once. More than one, because a dial of a dead member may take its whole
+# timeout.
 MAX_CHECKS = 8
 
 
@@ -51,15 +50,13 @@ class _Attempt:
 
 @dataclass(slots=True)
 class _Seed(_Attempt):
-    """The schedule for dialling a seed, and the reasons to dial it although this peer has links.
+    """The schedule for dialling a seed.
 
-    There are three such reasons: `asked`, `again`, and a *retry*. A seed is retried while no live
-    member is known at its address, because it may be in another part of a split network.
+    While this peer has links, a seed is dialled only for `asked`, for `again`, or as a retry.
     """
 
-    asked: bool = True  # true until the seed is dialled after `ask`
-    # Whether to dial the seed once more because this peer has joined a network (`tell_seeds`).
-    again: bool = False
+    asked: bool = True  # true from `ask` until the next dial
+    again: bool = False  # true from `tell_seeds` until the next dial
     # The id of the member that has answered there; this peer's own id if the dials have crossed.
     member: str = ""
     # Since when the seed needs retries, and when the next one is due. Infinite while it needs none.
@@ -69,7 +66,9 @@ class _Seed(_Attempt):
 
 
 class Dialler:
-    """The scheduled dials and their times."""
+    """Schedules the dials. The machine reports what happens to links and dials, and calls `due` for
+    the dials to start. A dial's *target* is a member's id or a seed's address.
+    """
 
     def __init__(
         self,
@@ -80,15 +79,14 @@ class Dialler:
         *,
         links: Container[str] = (),
     ) -> None:
-        """`links` is a live view of the members to which this peer has a link."""
+        """`links` has the ids of the linked members; the caller keeps it up to date."""
         self._table = table
         self._links = links
         self._profile = profile
         self._rng = rng
         self._attempts: dict[str, _Attempt] = {}  # by the id of a neighbour without a link
         self._seeds: dict[str, _Seed] = {}  # by address
-        # The dials in progress, each with its start time. A target is a peer id or a seed's
-        # address.
+        # By target: when its dial in progress has started.
         self._in_flight: dict[str, float] = {}
         # The members to check, each with its `_incarnation_and_liveness` when that was scheduled.
         self._queued_checks: dict[str, tuple[int, bool]] = {}
@@ -125,14 +123,14 @@ class Dialler:
         self._redials.start()
 
     def tell_seeds(self) -> None:
-        """Dial all seeds again, because this peer has joined a network: a seed may have none yet,
-        and perhaps no other member knows its address."""
+        """Dial all seeds again, because this peer has joined a network. A seed may still be
+        homeless, and perhaps no other member knows its address."""
         for attempt in self._seeds.values():
             attempt.again = True
             attempt.at = -math.inf  # at once
 
     def lost(self, peer: str, now: float) -> None:
-        """A link was lost: dial at once, because the result is evidence for the detector."""
+        """A link was lost: dial at once, because the result shows whether the member has failed."""
         self._attempts[peer] = _Attempt(now, self._profile.redial_first_s, quick=True)
 
     def broken(self, peer: str, now: float) -> None:
@@ -151,7 +149,7 @@ class Dialler:
         self._queued_checks[peer] = self._incarnation_and_liveness(peer)
 
     def is_retry(self, target: str) -> bool:
-        """Whether `target` is a seed that was dialled last only because its member is absent."""
+        """Whether `target` is a seed whose last dial was a retry."""
         return target in self._seeds and self._seeds[target].is_retry
 
     def linked(self, peer: str, target: str, *, is_direct: bool = True) -> None:
@@ -168,8 +166,8 @@ class Dialler:
     def failed(self, target: str, now: float, *, crossed: bool = False) -> bool:
         """Schedule the next dial after a failure. Returns whether the failed dial was quick."""
         self._end_dial(target)
-        # After crossed dials, the link comes from the seed's dial, so `linked` cannot tell which
-        # member is at this address. Enter this peer's id, which is live, to prevent retries.
+        # If the dials have crossed, the link comes from the seed's own dial, so this peer never
+        # learns which member has this address. Any live id stops the retries, so use this peer's.
         if crossed and target in self._seeds and not self._seeds[target].member:
             self._seeds[target].member = self._table.my_id
         attempt = self._attempts.get(target) or self._seeds.get(target)
@@ -177,9 +175,9 @@ class Dialler:
             return False
         if attempt.quick:
             attempt.quick = False
-            attempt.at = now + self._profile.flush_s
+            attempt.at = now + self._profile.flush_s  # the profile's shortest time
             return True
-        if crossed:
+        if crossed:  # the target has answered, so the wait does not grow
             attempt.at = now + self._jitter(self._profile.redial_first_s)
             return False
         attempt.at = now + self._jitter(attempt.wait_s)
@@ -244,7 +242,7 @@ class Dialler:
                 seed.is_retry = not is_wanted
                 self._in_flight[address] = now
                 dials.append(Dial(address, (address,), self._profile.dial_timeout_s))
-            else:
+            else:  # there is no reason to dial now, so look again later
                 seed.at = now + self._profile.heal_s
         return dials
 
@@ -262,6 +260,7 @@ class Dialler:
         return is_due
 
     def _due_check(self, now: float) -> list[Dial]:
+        """Return at most one check. The checks that it passes over are no longer needed."""
         if (
             not self._queued_checks
             or now < self._next_check_at
@@ -315,7 +314,7 @@ class Dialler:
         # A dial through a relay takes longer, so it never gets the short timeout.
         quick = attempt is not None and attempt.quick and not any(map(is_relayed, addresses))
         timeout_s = self._profile.quick_dial_s if quick else self._profile.dial_timeout_s
-        # Any of the three machines of such a dial may be busy, so each failure gives it more time.
+        # The relay or either end may be busy, so such a timeout grows with the backoff.
         if attempt is not None and any(map(is_relayed, addresses)):
             timeout_s += attempt.wait_s - self._profile.redial_first_s
         return Dial(peer, addresses, timeout_s)

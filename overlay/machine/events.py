@@ -17,16 +17,18 @@ from overlay.wire.messages import Candidacy, Hello, LinkMessage, Welcome
 DialOutcome = Literal["refused", "unreachable", "declined"]
 
 
+# Events: what the driver tells the machine.
+
+
 @dataclass(frozen=True, slots=True)
 class LinkUp:
     """A link to another member is ready.
 
-    - `entry`: that member's entry;
-    - `digest`: the digest of that member's table;
-    - `target`: the target of this peer's Dial; '' if the other peer dialled;
-    - `instance`: the other peer's instance;
+    - `entry`, `instance`: that member's entry and instance;
+    - `digest`: the digest of its table;
+    - `target`: the target of this peer's Dial; '' if the other member dialled;
     - `way`: whether the connection is direct, hole-punched or relayed;
-    - `relays`: whether the other peer forwards connections between other members.
+    - `relays`: whether that member offers to be a relay.
     """
 
     entry: MemberEntry
@@ -38,7 +40,7 @@ class LinkUp:
 
 
 def link_up(greeting: Hello | Welcome, target: str, way: Way) -> LinkUp:
-    """The event for a completed handshake, made from the other peer's Hello or Welcome."""
+    """Make the event from the other peer's message in the handshake."""
     return LinkUp(greeting.record, greeting.digest, target, greeting.instance, way, greeting.relays)
 
 
@@ -77,14 +79,14 @@ class Reached:
 
 @dataclass(frozen=True, slots=True)
 class Arrived:
-    """A member has connected to this peer's own address."""
+    """A member has dialled this peer directly, which shows that this peer can be dialled."""
 
     peer: str
 
 
 @dataclass(frozen=True, slots=True)
 class MetHomeless:
-    """This peer has had contact with another peer that has no network.
+    """This peer has had contact with a homeless peer.
 
     - `candidacy`: the other peer's view of which peer should found the network;
     - `seed`: the address that this peer has dialled; '' if the other peer dialled.
@@ -108,7 +110,7 @@ class Leave:
 
 @dataclass(frozen=True, slots=True)
 class Wake:
-    """The time of `wake_at()` has come."""
+    """The time that the machine's `wake_at()` has asked for has come."""
 
 
 Event = (
@@ -125,6 +127,9 @@ Event = (
 )
 
 
+# Effects: what the machine asks its driver to do.
+
+
 @dataclass(frozen=True, slots=True)
 class Send:
     """Send a message on the link to `peer`."""
@@ -135,8 +140,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Dial:
-    """Open a link within `timeout_s`. `target` is the peer id, or the address if the id is
-    unknown."""
+    """Open a link within `timeout_s`. `target` is a member's id, or a seed's address."""
 
     target: str
     addresses: tuple[str, ...]
@@ -168,4 +172,5 @@ class Found:
     """
 
 
+# A Report is a piece of information for the user, such as `member.joined`.
 Effect = Send | Dial | DialBack | CloseLink | Found | Report

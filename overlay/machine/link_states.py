@@ -2,9 +2,8 @@
 
 Rules kept here:
 - a link is silent after an adaptive timeout, which depends on the intervals between its heartbeats.
-  The timeout is shorter if others suspect the neighbour. It is longer if heartbeats have been late,
-  if this peer itself is slow, or if most of its neighbours are silent
-  (`overlay.detection.local_health`);
+  The timeout is shorter if others suspect the neighbour, and longer if heartbeats have been late or
+  this peer seems to be at fault (`overlay.detection.local_health`);
 - heartbeats contain the digest of the sender's member table. Two different tables need a repair if
   neither has changed between two heartbeats, or if they have differed for a long time. Otherwise,
   the missing news is probably still on its way;
@@ -36,15 +35,15 @@ LATE_DECAY = 0.95
 class LinkState:
     """One link."""
 
-    pulse: Pulse
+    pulse: Pulse  # the timing of its heartbeats
     up_since: float
     dialled: bool = False  # whether this peer has dialled the link
     instance: bytes = b""
-    way: Way = "direct"
-    relays: bool = False  # whether the peer relays connections for others
+    way: Way = "direct"  # or through a relay, or by hole punching
+    relays: bool = False  # whether the neighbour offers to be a relay
     last_beat_at: float = math.inf  # when the last heartbeat arrived; infinity before the first
     late_s: float = 0.0  # the longest recent delay of a heartbeat
-    # Since when the link is not needed; infinity while it is.
+    # Since when the link is not wanted; infinity while it is.
     unwanted_since: float = math.inf
     # When others first suspected the neighbour after its last message; infinity if they have not.
     suspected_at: float = math.inf
@@ -57,11 +56,11 @@ class LinkState:
 
 
 class Links:
-    """The live links of this peer, by the other peer's id."""
+    """The open links of this peer, by the neighbour's id."""
 
     def __init__(self, profile: Profile, health: LocalHealth) -> None:
         self._profile = profile
-        self._health = health
+        self._health = health  # the signs that this peer itself is slow or cut off
         self._links: dict[str, LinkState] = {}
         self.look_at = math.inf  # no link is silent before this time
         self.drain_at = math.inf  # no unwanted link is closed before this time
@@ -90,8 +89,8 @@ class Links:
         relays: bool = False,
     ) -> None:
         """A link is ready; it may replace an older one."""
-        interval_s = self._profile.heartbeat_s  # first estimate, with half of it as deviation
-        pulse = Pulse(now, interval_s, interval_s / 2)
+        interval_s = self._profile.heartbeat_s
+        pulse = Pulse(now, interval_s, interval_s / 2)  # the first estimate, as in RFC 6298
         link = LinkState(pulse, now, dialled, instance, way, relays)
         self._links[peer] = link
         self._schedule_check(link)
@@ -117,9 +116,8 @@ class Links:
             link.pulse.last_heard_s = now
 
     def ask(self, peer: str, now: float) -> None:
-        """Shorten the timeout of a member that others suspect: its link counts as silent if it
-        sends nothing within `probe_s`. Nothing changes if it has sent a message within the last
-        `probe_s`.
+        """Shorten the timeout of a neighbour that others suspect: it must send a message within the
+        next `probe_s`, unless it has sent one within the last `probe_s`.
         """
         link = self._links.get(peer)
         if link is not None and now - link.pulse.last_heard_s >= self._profile.probe_s:
@@ -160,9 +158,10 @@ class Links:
     def _silent_at(self, link: LinkState) -> float:
         """Return the time from which a link counts as silent. It is the latest of three times:
         - the normal timeout, multiplied by `patience`, which grows if this peer is slow;
-        - the timeout computed from the measured delay of this process or this link, in place of the
-          profile's round-trip time;
-        - the end of the pause that begins when most neighbours fall silent together.
+        - the timeout for a longer round trip: the time that this process needs to answer
+          (`health.trip_s`), or the delay of this link's heartbeats;
+        - `hold_until`. If most neighbours fall silent together, this peer may be cut off itself,
+          and so it waits until then.
         """
         observed = self._profile.observed(max(self._health.trip_s, link.late_s))
         return max(
@@ -187,8 +186,7 @@ class Links:
         unchanged = link.compared == (own_digest, their_digest)
         link.compared = (own_digest, their_digest)
         link.compared_at = now
-        # Ask for a repair, and start to observe anew, so that the next heartbeat does not ask
-        # again.
+        # After asking for a repair, forget the comparison, or the next heartbeat would ask again.
         if unchanged or now - link.differs_since > DIFFERENT_BEATS * heartbeat_s:
             link.compared = None
             link.differs_since = math.inf
@@ -206,6 +204,7 @@ class Links:
         `drain_at` to the time at which the next link will be.
         """
         has_all_wanted = wanted <= self._links.keys()
+        # While wanted links are missing, this peer's table may be out of date, so wait longer.
         wait_s = self._profile.settled_s if has_all_wanted else self._profile.drain_s
         longest_stay_s = GUEST_BEATS * self._profile.heartbeat_s
         drained = []
@@ -219,6 +218,7 @@ class Links:
                 continue
             link.unwanted_since = min(link.unwanted_since, now)
             close_at = link.unwanted_since + wait_s
+            # Only a dialler with all its wanted links knows that the guest link has done its job.
             if not (has_all_wanted and link.dialled):
                 close_at = max(close_at, link.up_since + longest_stay_s)
             if now >= close_at:

@@ -1,11 +1,10 @@
 """Reacts when a link opens, ends or falls silent, and decides which links to dial or close.
 
-The member table determines which links this peer needs. `reconcile` compares these with the
-existing links, and dials or closes links. A lost link is dialled again at once. If that fails, this
-peer accuses the member, provided that the failed dial is evidence (`reachability`).
+A lost link is dialled again at once. If that fails, this peer accuses the member: at once if its
+address is known to work, and otherwise only after it has had time to dial this peer.
 
-If an accused member stays unreachable, this peer also observes and dials the next members on the
-hash rings (`overlay.detection.missed`).
+Observers are neighbours on *hash rings*, circular orders of all members. While this peer *misses* a
+member (has accused it, and cannot reach it), it also observes and dials the next one on the ring.
 """
 
 from __future__ import annotations
@@ -53,22 +52,21 @@ class Linking:
         profile: Profile,
         effects: list[Effect],
     ) -> None:
-        self._known = known
+        self._known = known  # changes the member table, and makes reports for the user
         self._table = known.table
+        # `graph.watched` has the neighbours on the rings, and `graph.all_wanted` all wanted links.
         self._graph = known.graph
         self._links = links
         self._detector = detector
-        # The members that this peer has accused and still cannot reach. Its `sought` has the
-        # members to keep links to: the regular neighbours (`graph.all_wanted`), and the next
-        # members beyond missed ones.
+        # `missed.observed` and `missed.sought` extend these two sets beyond the missed members.
         self._missed = detector.missed
         self._dialler = dialler
-        self._founding = founding
-        self._reach = reach
+        self._founding = founding  # decides which homeless peer founds a network
+        self._reach = reach  # `reach.others` times the absence of observed members without a link
         self._anti_entropy = tables
         self._profile = profile
         self._effects = effects
-        self._reconciled: frozenset[str] | None = None  # the neighbours at the last `reconcile`
+        self._reconciled: frozenset[str] | None = None  # `sought` at the last `reconcile`
 
     def look_again(self) -> None:
         """Let the next `reconcile` compare the links, even if the neighbours are the same."""
@@ -83,7 +81,8 @@ class Linking:
         if is_id(event.target) and event.target != peer:
             self.on_dial_failed(DialFailed(event.target, "unreachable", "another answers"), now)
         wanted = self._graph.all_wanted
-        # If this peer had fewer than half of its wanted links, it was probably cut off.
+        # If this peer had fewer than half of its wanted links, it was probably cut off, and has
+        # missed refutations. So the detector restarts its timeouts.
         if 2 * (len(self._links) - self._links.guests(wanted)) < len(wanted):
             self._detector.reconnected(now)
         self._links.up(
@@ -106,7 +105,7 @@ class Linking:
         # The table may hold a newer entry of the peer, from before its restart or from another
         # daemon with the same key. Send it, so that the peer can refute it.
         entries = (held,) if held is not None and held != event.entry else ()
-        # Also send a suspicion or death of the peer, so that it refutes with a new incarnation.
+        # Also send the peer's fate, for it to refute, and this peer's accusations against others.
         fates, accusations = self._detector.meet(peer, now)
         if entries or fates or accusations:
             self.send(peer, *pages(entries, fates, accusations))
@@ -120,7 +119,8 @@ class Linking:
         link = self._remove(event.peer, lost=not event.orderly, now=now)
         if link is None:
             return
-        # After the orderly close of an older link, `reconcile` decides whether to dial.
+        # A link that has ended right after it opened is dialled after a pause, and a lost link at
+        # once. After any other close, `reconcile` decides whether to dial.
         if self._table.is_live(event.peer):
             if now - link.up_since < self._profile.heartbeat_s:
                 self._dialler.broken(event.peer, now)
@@ -143,9 +143,10 @@ class Linking:
             self._not_found(target, refused=event.outcome == "refused", now=now)
 
     def _on_seed_failed(self, event: DialFailed, *, is_retry: bool) -> None:
-        """`is_retry` is true for the rare dials that go on after this peer has joined."""
+        """Handle a failed dial of a seed. `is_retry` marks the rare dials of a peer with links."""
         seed = event.target
         has_answered = event.outcome == "declined"
+        # No peer founds a network while a seed does not answer, because that seed may have one.
         if has_answered:
             self._founding.reached(seed)
         else:
@@ -155,12 +156,15 @@ class Linking:
             self._known.report("dial.failed", "", address=seed, reason=event.reason)
 
     def _not_found(self, peer: str, *, refused: bool, now: float) -> None:
+        """Handle a member that has not answered a dial. `refused`: no process listens there."""
+        # If a neighbour's table has the member as dead, this failure may confirm that.
         self._detector.disputes.not_found(peer, now)
         entry = self._table.live_entry(peer)
         if entry is None:
             return
         others = self._reach.others
-        # This also starts to time the member's absence, which `refused` and `hurry` below need.
+        # Call this first, because it starts the timer of the member's absence. `others.refused` and
+        # `others.hurry` shorten that timer.
         self.accuse_absent(now)
         if refused:
             others.refused(peer)
@@ -170,14 +174,13 @@ class Linking:
         # be behind a router, and gets time to dial this peer (`accuse_absent`).
         if self._reach.is_reached(peer) or self._detector.is_refusing(peer):
             self._detector.accuse(peer, refused=refused, now=now)
-        # This member is not a direct ring neighbour, so it has no reason to dial this peer. Do not
-        # wait for that.
+        # A member that is no neighbour on a ring has no reason to dial this peer, so do not wait.
         elif peer not in self._graph.watched:
             others.hurry(peer, 0.0)
             self.accuse_absent(now)
 
     def on_silence(self, peer: str, now: float) -> None:
-        """Close a link without heartbeats and accuse its peer, unless the fault is elsewhere."""
+        """Close a silent link and accuse its peer, unless the fault is elsewhere."""
         link = self._links.get(peer)
         if link is not None and link.way == "relayed":  # the relay may be silent, not the peer
             self._close(peer, "silent", lost=True, now=now)
@@ -196,29 +199,27 @@ class Linking:
         missing = sorted(self._missed.observed.difference(self._links))
         incarnations = {p: r.incarnation for p in missing if (r := self._table.live_entry(p))}
         for peer in self._reach.others.absent(incarnations, now):
-            # `reconcile` dials only the members in `sought`, so schedule a dial of any other
-            # member.
+            # `reconcile` dials only the members in `sought`.
             if peer not in self._missed.sought:
                 self.look_for([peer])
             self._detector.accuse(peer, refused=False, now=now)
 
     def confirm(self, accused: Iterable[str], now: float) -> None:
-        """Repeat this peer's own accusations against members that other peers have just accused. A
-        single accusation is soon forgotten, so both must be known at the same time.
+        """Repeat this peer's own accusations against members that others have just accused. A
+        suspicion needs two accusations at the same time, and a single one is soon forgotten.
         """
         for peer in accused:
             if peer in self._missed or self._reach.others.was_accused(peer):
                 self._detector.accuse(peer, refused=False, now=now)
 
     def look_for(self, peers: Iterable[str]) -> None:
-        """Dial members whose failure has to be verified."""
+        """Dial members once, to verify that they have failed."""
         for peer in (peer for peer in peers if peer not in self._links):
             self._dialler.look(peer)
             self.look_again()
 
     def reconcile(self, now: float, *, is_timer_due: bool) -> None:
-        """Dial the neighbours that have no link; close links that have been unwanted long
-        enough."""
+        """Dial the wanted links that are missing, and close those that have long been unwanted."""
         if self._table.has_left:
             return
         wanted = self._missed.sought
@@ -230,7 +231,7 @@ class Linking:
         missing = [peer for peer in wanted if peer not in self._links]
         for peer in missing:
             # Usually, one of two neighbours waits for the other to dial. Do not wait for a member
-            # that is accused, or that is no regular neighbour and so will not dial this peer.
+            # that is accused, or that lies beyond a missed one and so will not dial this peer.
             if self._detector.is_accused(peer) or peer not in self._graph.all_wanted:
                 self._dialler.hurry(peer, now)
         self._effects += self._dialler.due(missing, alone=not self._links, now=now)

@@ -1,16 +1,16 @@
 """The overlay's decisions: events in, effects out. No sockets, clocks or tasks.
 
-Theory of operation. The machine holds what this peer knows (`overlay.membership.view`), the state
-of its live links, and the failure detector. Its driver is the runtime or the simulator.
+Theory of operation. The machine holds the member table, the state of the links, and the failure
+detector. `handle` passes an event to these parts, and `_finish` then runs the timers, sends news
+and starts dials. The driver is the runtime or the simulator.
 
-The machine forwards each new member entry, fate, accusation and revocation once, on every link
-except the link that it came from. So such news floods the overlay in as many hops as the graph's
-diameter. The member table determines which links this peer needs; `linking` dials them, and
-replaces lost links.
+News is forwarded once, on every link except the link that it came from. So it floods the overlay in
+as many hops as the graph's diameter. Member tables that stay different are repaired
+(`overlay.membership.anti_entropy`). The table determines which links this peer needs; `linking`
+dials them, and replaces lost links.
 
-Member tables that stay different are repaired (`overlay.membership.anti_entropy`). A homeless peer
-dials its seeds until one of them has a network, or until the homeless peers agree which of them
-founds one (`founding`).
+A homeless peer dials its seeds until one of them has a network, or until the homeless peers agree
+which of them founds one (`founding`).
 
 Rules kept here:
 - `handle(event, now)` never blocks, never fails on what a peer sent, and returns every effect;
@@ -93,11 +93,13 @@ class OverlayMachine:
         rings: Rings | None = None,
     ) -> None:
         """`signer` makes this peer's signatures (default: none). A simulation passes
-        `table` and `rings` for a peer that starts in an existing network."""
+        `table` and its hash `rings` for a peer that starts in an existing network."""
         self.table = table or Membership(me, signer=signer)
+        # Computes from the table to which members this peer needs links.
         self.graph = Neighbourhood(network_id, self.table, rings=rings)
         self.network_id = network_id
         self._profile = profile
+        # Changes the table and the graph together. Its `outbox` collects the news to send.
         self._known = Knowledge(self.table, self.graph, profile)
         self._detector = Detector(
             self._known, profile, now, signer=signer, is_linked=lambda peer: peer in self._links
@@ -130,17 +132,18 @@ class OverlayMachine:
 
     @property
     def links(self) -> frozenset[str]:
-        """The peers with a live link."""
+        """The peers with an open link."""
         return frozenset(self._links)
 
     @property
     def health(self) -> int:
-        """Lifeguard's local health score of this peer: 0 is healthy (see `local_health`)."""
+        """0 if this peer is healthy; higher if it is slow or was suspected (Lifeguard's score)."""
         return self._detector.health.score
 
     @property
     def dial_delay_s(self) -> float:
         """How much longer than its timeout a dial may take, because this process is slow."""
+        # The profile's times, stretched to the time that this process needs to answer a message.
         observed = self._profile.observed(self._detector.health.trip_s)
         return observed.dial_timeout_s - self._profile.dial_timeout_s
 
@@ -169,8 +172,7 @@ class OverlayMachine:
         return accusation.subject == self.table.my_id or self._detector.is_news(accusation)
 
     def admits(self, peer: str) -> bool:
-        """Whether to accept a link from `peer`: always from a neighbour, and from at most
-        MAX_GUESTS other peers at a time."""
+        """Whether to accept a link from `peer`: any wanted link, and at most MAX_GUESTS guests."""
         wanted = self.graph.all_wanted
         if peer in wanted or peer in self._links:
             return True
@@ -178,12 +180,11 @@ class OverlayMachine:
 
     @property
     def follows(self) -> bool:
-        """Whether this peer has no network yet and would join the network of a peer that dials
-        it."""
+        """Whether this peer is homeless, and would adopt the network of a peer that dials it."""
         return not self.network_id and self._founding.follows
 
     def candidacy(self, now: float) -> Candidacy:
-        """What this peer sends to others while it has no network, to agree on a founder."""
+        """What this peer sends to others while it is homeless, to agree on a founder."""
         return self._founding.says(now)
 
     def wake_at(self) -> float:
@@ -203,13 +204,14 @@ class OverlayMachine:
             case Received():
                 self._on_received(event.peer, event.message, now)
             case Wake():
-                pass
+                pass  # `_finish` runs the timers
             case LinkUp():
                 self._linking.on_link_up(event, now)
             case LinkDown():
                 self._linking.on_link_down(event, now)
             case DialFailed():
                 self._linking.on_dial_failed(event, now)
+            # These two events show who can dial whom: this peer a member, and a member this peer.
             case Reached():
                 self.reach.others.reached(event.peer)
             case Arrived():
@@ -232,8 +234,8 @@ class OverlayMachine:
         it is not an event.
         """
         link = self._links.get(peer)
-        # After a stall of this process, the next event adds the stall to the time of each link's
-        # last message (`_excuse_stall`). This message's time would then lie in the future.
+        # Skip this after a stall of this process. The next event adds the stall to the time of each
+        # link's last message (`_excuse_stall`), which would move this time into the future.
         if link is not None and not self._detector.health.is_held_up(now - self._wake_at):
             self._links.heard(link, now, beat=False)
 
@@ -251,7 +253,7 @@ class OverlayMachine:
         """Exclude a member. `source` is the neighbour that sent the revocation ('' for this peer).
         The next `handle` returns the effects."""
         revoked_peers = self._known.revoke(revocation, source, now) or []
-        if self.table.my_id in revoked_peers:
+        if self.table.my_id in revoked_peers:  # this peer itself is excluded, so all links end
             revoked_peers = list(self._links)
         for peer in revoked_peers:
             if peer in self._links:
@@ -288,9 +290,8 @@ class OverlayMachine:
     def average_exactly(
         self, but: frozenset[str] | None, now: float, job: str = ""
     ) -> list[Effect]:
-        """Also keep the links of a second graph, which computes the exact average of a job's
-        training peers (`JobGraph.exact`). `but` has the peers to leave out. None removes that
-        graph.
+        """Also keep the links for a job's merge, among its members except those in `but`. None
+        drops these links. The job '' is the first job.
         """
         self.graph.average_exactly(but, job)
         return self.handle(Wake(), now)
@@ -318,6 +319,7 @@ class OverlayMachine:
             case News():
                 self._on_news(peer, message, now)
             case SyncRequest():
+                # Members with expired certificates would keep the two tables different for ever.
                 self._anti_entropy.find_expired(message, now)
                 self._linking.send(peer, *self._anti_entropy.answer(message))
             case SyncPage():
@@ -335,6 +337,7 @@ class OverlayMachine:
         # A member that is live in the neighbour's table and dead in this peer's is in dispute.
         for entry in live:
             disputes.live_elsewhere(entry, now)
+        # Tell the neighbour which of them have died or left in a later incarnation.
         self._linking.send(peer, *self._anti_entropy.corrections(live))
         self._on_fates(peer, page.fates, now)
         # Dial the members whose dispute has lasted too long, to see whether they are alive.
@@ -366,8 +369,8 @@ class OverlayMachine:
         """Check a member that another observer has accused (SWIM's indirect probe)."""
         # Shorten the time that the member's link may stay silent.
         self._links.ask(subject, now)
-        # A refused dial proves nothing if this peer has never reached the address. It counts once
-        # another observer reports a refusal too.
+        # If the member's port has refused this peer's last dial, a router may have done that. But
+        # now that another observer reports a refusal too, this peer's counts.
         if self.reach.others.is_refusing(subject) and self._detector.is_refusing(subject):
             self._detector.accuse(subject, refused=True, now=now)
         self._linking.confirm([subject], now)

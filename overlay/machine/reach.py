@@ -1,11 +1,11 @@
 """Chooses between direct and relayed connections, to other members and to this peer.
 
 Theory of operation. When a link opens between two members that observe each other, each *dials
-back* the other's address once (`reachability`). So a peer notices that it is hidden if at least
-half of its observers never connect to the addresses at which it listens, its *own addresses*. It
-then announces two relays, chosen among the members that it has dialled itself and that forward
-connections. It keeps links to these relays, and other members reach it through them. While a link
-is relayed, the peer tries from time to time to *upgrade* it to a direct connection.
+back* the addresses at which the other listens, its *own addresses*. So a peer notices that it is
+hidden if at least half of its observers never connect to it. It then announces two relays in its
+entry, chosen among the members that it has dialled itself. It keeps links to these relays, and
+other members reach it through them. While a link is relayed, the peer tries from time to time to
+*upgrade* it to a direct connection.
 
 A peer counts only the connections that really arrive, and trusts no report. So a malicious member
 can only withhold its own connection.
@@ -67,8 +67,7 @@ class Reach:
         *,
         is_active: bool,
     ) -> None:
-        """Only members with certificates relay connections, so `is_active` is False in a network
-        without encryption."""
+        """`is_active` says whether the network has certificates, without which no member relays."""
         # What this peer knows about whether it can dial each of the other members.
         self.others = Reachability(
             absent_s=profile.silence_longest_s, refused_s=profile.hard_wait_s
@@ -77,8 +76,9 @@ class Reach:
         self.passes_on = is_active
         # Whether at least half of the observers cannot dial this peer; None until one has tried.
         self.is_hidden: bool | None = None
-        self._known = known
+        self._known = known  # announces changes of this peer's entry, and reports to the user
         self._table = known.table
+        # `graph.watched` has this peer's observers, which it observes in turn.
         self._graph = known.graph
         self._links = links
         self._dialler = dialler
@@ -134,8 +134,8 @@ class Reach:
         """Return the members to try as relays to `target`, the most promising first.
 
         The target's announced relays and its observers come first, because they have a link to it.
-        The list is empty if this peer has reached the target directly before, because a failed
-        direct dial is then evidence of a failure.
+        The list is empty if this peer has reached the target directly before. Such a target needs
+        no relay: if a direct dial fails, it has probably failed itself.
         """
         entry = self._table.get(target)
         if entry is None or self.is_reached(target):
@@ -165,8 +165,7 @@ class Reach:
         self.others.linked(peer, event.instance, entry.own_addresses, dialled=is_dialled)
         if event.way == "direct" and not event.target:
             self._direct_callers.add(peer)
-        # The member has dialled this peer before, but not this time. Test again whether it still
-        # can.
+        # The member has dialled this peer before, but not this time, so test that again.
         elif peer in self._direct_callers:
             self._direct_callers.discard(peer)
             self._observed_since.pop(peer, None)
@@ -235,7 +234,7 @@ class Reach:
         self._rng.shuffle(candidates)
         candidates.sort(key=lambda peer: peer not in self._graph.all_wanted)
         relays = (*kept, *candidates)[:RELAYS]
-        # After the loss of a relay, search at once. With enough relays, prepare for such a search.
+        # Reset the search if a relay was lost, so that it starts at once, or if it has succeeded.
         if len(kept) < len(announced) or len(relays) == RELAYS:
             self._next_search_at = now
             self._search_wait_s = self._profile.heartbeat_s
@@ -274,7 +273,7 @@ class Reach:
             self._tried_as_relays.clear()  # the next search begins anew with all members
         for peer in self._rng.sample(untried, min(RELAYS, len(untried))):
             self._tried_as_relays.add(peer)
-            self._dialler.look(peer)
+            self._dialler.look(peer)  # a single dial
 
     def _with_relays(self, own: tuple[str, ...], relays: tuple[str, ...]) -> tuple[str, ...]:
         """Join own addresses and relays. Beyond MAX_ADDRESSES, own addresses are left out."""
@@ -284,7 +283,7 @@ class Reach:
 
     def _dial_backs(self) -> list[DialBack]:
         """Return the dial-backs to start: one for each observed and linked member that was not yet
-        tested at its current addresses.
+        tested in its current instance and at its current addresses.
         """
         watched = self._graph.watched
         places = {}
@@ -295,7 +294,7 @@ class Reach:
                 places[peer] = (link.instance, entry.own_addresses)
         timeout_s = self._profile.dial_timeout_s
         peers = self.others.to_dial_back(places)
-        self.others.forget([*watched, *self._links])
+        self.others.forget([*watched, *self._links])  # forgets all members except these
         return [DialBack(peer, places[peer][1], timeout_s) for peer in peers]
 
     def _upgrade_dials(self, now: float) -> list[Dial]:
@@ -325,8 +324,8 @@ class Reach:
             upgrade.wait_s = min(4 * upgrade.wait_s, LONGEST_UPGRADE_S)
             # Try the member's own addresses, unless it is hidden.
             addresses = () if entry.relays else own
-            # Also try hole punching. One end is enough to ask a relay for that: the end that has
-            # dialled the link.
+            # Also try hole punching, in which a relay makes both ends dial each other at once. Only
+            # one end needs to ask for that, so the link's dialler does.
             if link.dialled:
                 punched = [punched_address(relay, peer) for relay in self._relays_to(peer)]
                 addresses = (*addresses, *punched[:1])

@@ -26,8 +26,7 @@ from overlay.wire.revocation import Revocation
 T = TypeVar("T")
 
 # A page is limited in items and in bytes. Fates and accusations may each fill a quarter of a
-# message (KIND_BYTES), and entries the other half. The size estimates are a few bytes too high,
-# which leaves room for the header. A signed entry has about 700 bytes, an accusation 180.
+# message (KIND_BYTES), and entries the other half. A signed entry has about 700 bytes.
 ITEMS_PER_PAGE = 128
 ENTRIES_PER_PAGE = 128
 KIND_BYTES = MAX_CONTROL_BYTES // 4
@@ -37,8 +36,8 @@ MAX_DELAY = 4
 # then one per ENTRY_INTERVAL_S.
 ENTRY_BURST = 10
 ENTRY_INTERVAL_S = 1.0
-# Estimated sizes. An accusation is larger than a vote, because it also has the id of the accused
-# member.
+# All estimates of sizes are a few bytes too high, which leaves room for a message's header. An
+# accusation is larger than a vote, because it also has the id of the accused member.
 VOTE_BYTES = 136
 ACCUSATION_BYTES = 190
 
@@ -51,12 +50,11 @@ class Outbox:
         self._flush_at = -math.inf  # the earliest time for the next flush
         self._entries: dict[str, MemberEntry] = {}
         self._fates: dict[str, Fate] = {}
-        # The rate limit for entries, as a leaky bucket. Each forwarded entry moves its member's
-        # time here ENTRY_INTERVAL_S further into the future. An entry is delayed while that time
-        # is more than ENTRY_BURST intervals ahead.
+        # The rate limit for entries, as a leaky bucket: by member, when its bucket is empty again.
+        # Each forwarded entry adds ENTRY_INTERVAL_S, and a bucket holds ENTRY_BURST of these.
         self._rate_limit_until: dict[str, float] = {}
-        # By member: the source of its waiting entry or fate. It is '' if both wait, because the
-        # source of one may still need the other.
+        # By member: the source of its waiting entry or fate. If both wait, it is '', so that every
+        # neighbour gets both: the source of one may still need the other.
         self._sources: dict[str, str] = {}
         # Each item with its source.
         self._accusations: list[tuple[list[Accusation], str]] = []
@@ -72,7 +70,7 @@ class Outbox:
         return max(self._flush_at, min(map(self._entry_allowed_at, self._entries)))
 
     def add_entry(self, entry: MemberEntry, source: str) -> None:
-        """Queue a member's changed entry."""
+        """Queue a member's changed entry, and drop a waiting fate that it refutes."""
         peer = entry.peer_id
         self._entries[peer] = entry
         fate = self._fates.get(peer)
@@ -81,7 +79,7 @@ class Outbox:
         self._sources[peer] = "" if peer in self._fates else source
 
     def add_fates(self, fates: Sequence[Fate], source: str) -> None:
-        """Queue fates."""
+        """Queue fates, each in place of its member's waiting fate."""
         sources = self._sources
         entries = self._entries
         for fate in fates:
@@ -99,7 +97,7 @@ class Outbox:
 
     def flush(self, links: Iterable[str], now: float) -> list[tuple[str, News | Revoked]]:
         """Take the news that is due, and return it as pairs of a neighbour and a message. `links`
-        has the ids of the linked neighbours.
+        has the ids of the neighbours. Entries over the rate limit stay for a later flush.
         """
         # The rate limit does not delay an entry if a fate of that member waits, because a neighbour
         # drops a fate whose entry it does not have yet.
@@ -174,7 +172,7 @@ def pages(
 
 
 def whole_pages(rows: Sequence[tuple[MemberEntry, Fate]]) -> list[SyncPage]:
-    """Split a table's rows into messages that fit a control link; an entry stays with its fate."""
+    """Split members into pages of a table, so that each entry is in the same page as its fate."""
 
     def row_bytes(row: tuple[MemberEntry, Fate]) -> int:
         return entry_bytes(row[0]) + fate_bytes(row[1])
@@ -188,6 +186,7 @@ def whole_pages(rows: Sequence[tuple[MemberEntry, Fate]]) -> list[SyncPage]:
 def _split(
     items: Sequence[T], size_of: Callable[[T], int], max_items: int, max_bytes: int = KIND_BYTES
 ) -> list[tuple[T, ...]]:
+    """Split items into pages of at most `max_items` and `max_bytes`, keeping their order."""
     result: list[tuple[T, ...]] = []
     page: list[T] = []
     size = 0
@@ -203,7 +202,7 @@ def _split(
 
 
 def entry_bytes(entry: MemberEntry) -> int:
-    """The estimated size of an encoded entry, at most a few bytes too high."""
+    """The estimated size of an encoded entry."""
     # The constants cover the encoding's overhead: 3 bytes for each string, and 24 for the rest.
     addresses = sum(len(address.encode()) + 3 for address in entry.addresses)
     proof = sum(len(certificate) + 3 for certificate in entry.chain) + len(entry.signature) + 3
@@ -222,6 +221,7 @@ def revocation_pages(revocations: Iterable[Revocation]) -> list[Revoked]:
 
 
 def _revocation_bytes(revocation: Revocation) -> int:
+    """The estimated size of an encoded revocation; 160 covers its ids, times and overhead."""
     proof = sum(len(certificate) + 3 for certificate in revocation.chain)
     proof += entry_bytes(revocation.subject) if revocation.subject else 0
     proof += len(revocation.consent)

@@ -1,14 +1,12 @@
 """Computes from the member table this peer's links, its observers, and its partners in each job.
 
 Rules kept here:
-- every live member has links to its neighbours on the three membership rings. Ring neighbours
-  forward news and observe each other, whatever the job's topology is. So the overlay stays
-  connected, even if a star loses its hub or a static graph is not connected;
+- each *hash ring* is a circular order of all members. A live member has links to its neighbours on
+  three rings, and they observe each other. So the overlay stays connected with any job's topology;
 - a job's mixing graph contains only the members that take part in the job. Its edges are links too,
   and jobs share their links;
-- a job can be limited to some members. These members are connected without the help of others,
-  whatever the job's topology is;
-- a member that cannot be dialled has links to its relays (`entry.relays`);
+- a job can be limited to some members. These have links that connect them without other members;
+- a hidden member has links to its relays (`entry.relays`);
 - a relay-only member (`table.relays`) is on the rings, but in no job, and does not forward messages
   about training. So its ring neighbours also link past it: in the ring A, R, B with a relay-only R,
   A links to B;
@@ -33,8 +31,11 @@ MEMBERSHIP_RINGS = 3
 
 
 class Neighbourhood:
-    """The hash rings and the mixing graphs of one member table; `follow` updates them. Every
-    member that has a learner takes part in the network's first job, `main`."""
+    """The hash rings and the mixing graphs of one member table; `follow` updates them.
+
+    Every participant that has a learner takes part in the first job. A `Choice` is the name of a
+    topology with its parameters.
+    """
 
     def __init__(self, network_id: str, table: Membership, *, rings: Rings | None = None) -> None:
         """`rings` are existing rings that already have the table's peers; by default, they are
@@ -48,7 +49,6 @@ class Neighbourhood:
         # By job: the only members that may take part.
         self._allowed_members: dict[str, frozenset[str]] = {}
         self._rings = rings or self._build_rings(network_id)
-        # The members that announce this peer as their relay.
         self.clients = table.clients()
         self._graphs: dict[str, JobGraph] = {}  # by job
         self._make_graphs()
@@ -61,7 +61,7 @@ class Neighbourhood:
         self._network_id = network_id
         self._choice = choice
         self._rings = self._build_rings(network_id)
-        self.main.average_exactly(None)
+        self.main.average_exactly(None)  # or `_make_graphs` would keep the merge's graph
         self._make_graphs()
         self._wanted = self._watched = None
 
@@ -101,8 +101,8 @@ class Neighbourhood:
         return self._graphs.get(job) or self._job_graph(Choice(), lambda peer: False)
 
     def average_exactly(self, but: frozenset[str] | None, job: str = "") -> None:
-        """Also want the links of a second graph, along which a job's members reach their exact
-        average. `but` has the peers to leave out. None removes that graph.
+        """Also want the links for a job's merge, which has a graph of its own. `but` has the
+        members to leave out. None removes that graph.
         """
         self.graph(job).average_exactly(but)
         self._wanted = None
@@ -151,7 +151,7 @@ class Neighbourhood:
         return self._wanted
 
     def _beyond_relay_only(self, peer: str) -> frozenset[str]:
-        """Return a member's ring neighbours past the relay-only members, if there are any."""
+        """Return a member's neighbours on rings without the relay-only members, if any exist."""
         if not self._table.relays or not self._table.is_participant(peer):
             return frozenset()
         return self._rings.neighbours(peer, MEMBERSHIP_RINGS, self._table.is_participant)
@@ -213,7 +213,7 @@ class Neighbourhood:
 
     @property
     def exact(self) -> Topology | None:
-        """The first job's graph for the exact average (`average_exactly`); None without one."""
+        """The first job's graph for the merge (`average_exactly`); None without one."""
         return self.main.exact
 
     def _build_rings(self, network_id: str) -> Rings:
@@ -225,6 +225,8 @@ class Neighbourhood:
         return rings
 
     def _make_graphs(self) -> None:
+        """Build the graphs of all jobs. Each selects its members by a function (`IsMember`)."""
+
         def participants_among(members: frozenset[str]) -> IsMember:
             return lambda peer: peer in members and self._table.is_participant(peer)
 
@@ -238,12 +240,12 @@ class Neighbourhood:
         self._graphs = {MAIN: self._job_graph(self._choice, limited(MAIN, self._is_learner))}
         for job, (choice, members) in self._added_jobs.items():
             self._graphs[job] = self._job_graph(choice, limited(job, participants_among(members)))
-        # These graphs only add links between a limited job's members. No job averages along them.
+        # A limited job gets a second graph, with the default topology, only to connect its members.
         for job, members in self._allowed_members.items():
             self._graphs[f"members of {job}"] = self._job_graph(
                 Choice(), participants_among(members)
             )
-        # Keep each job's request for an exact average.
+        # Keep the graph of each job's merge.
         for job in self._graphs.keys() & before.keys():
             self._graphs[job].average_exactly(before[job].but)
 
@@ -256,7 +258,8 @@ class Neighbourhood:
         wanted = self._wanted
         return (
             wanted is not None
-            # In other graphs, a member's partners depend on its index among all members.
+            # A *local* topology changes only around the removed member. In any other, and in a
+            # merge's graph, the removal renumbers the members.
             and all(g.exact is None and g.topology.is_local for g in self._graphs.values())
             # With up to seven members, every member is a neighbour of every other.
             and self._table.live_count - len(self._table.relays) > 2 * MEMBERSHIP_RINGS + 1

@@ -31,6 +31,8 @@ from overlay.wire import revocation as revoking
 from overlay.wire.entries import Fate, MemberEntry, State, Vote
 from overlay.wire.revocation import Revocation, consent
 
+# A signature covers some fields (`words`), the network's id, and a *purpose* such as these. So it
+# is not valid for another kind of message.
 ENTRY = "record"
 ACCUSATION = "accusation"
 GOODBYE = "goodbye"
@@ -56,7 +58,8 @@ class Signer(Protocol):
         """
 
     def goodbye(self, incarnation: int) -> tuple[Vote, ...]:
-        """This peer's goodbye: one vote by this peer itself, with `refused` set."""
+        """This peer's goodbye, for the `votes` of its fate. It has the form of one vote by this
+        peer against itself, with `refused` set."""
 
     def knows(self, entry: MemberEntry) -> bool:
         """Verify an entry. Returns False if its certificate has expired or is not valid yet. Raises
@@ -79,14 +82,14 @@ class Signer(Protocol):
         """Whether a revocation has expired."""
 
     def word(self, purpose: str, words: Sequence[object]) -> tuple[Chain, bytes]:
-        """Sign the fields (`words`) of a message from a higher layer, such as a job. Returns this
-        peer's certificate chain and the signature."""
+        """Sign a message of a higher layer, such as a job. Returns this peer's chain and the
+        signature."""
 
     def author(
         self, purpose: str, words: Sequence[object], chain: Chain, signature: bytes, at: float
     ) -> Certified | None:
-        """Verify a message signed by `word`. Returns its author as certified at Unix time `at`,
-        or None in a network without certificates. Raises Forged."""
+        """Verify a signature that `word` has made. Returns the signer's id and role, from a chain
+        that is valid at Unix time `at`; None in a network without certificates. Raises Forged."""
 
 
 class NoSigner:
@@ -136,7 +139,7 @@ class NoSigner:
 
 
 class MemberSigner:
-    """The signer of one member of one network."""
+    """The `Signer` of a member in a network with certificates."""
 
     def __init__(
         self,
@@ -151,7 +154,7 @@ class MemberSigner:
         self.authority = authority
         self._authority_key = authority_key(authority)
         self._clock = clock
-        self.network = id_of_key(self._authority_key)
+        self.network = id_of_key(self._authority_key)  # the network's id
         self.renew(chain)
 
     def renew(self, chain: Chain) -> None:
@@ -185,12 +188,16 @@ class MemberSigner:
         *,
         successor: Ed25519PrivateKey | None = None,
     ) -> Revocation:
-        """Create and sign a revocation of `peer_id`. `subject` is that member's entry, and
-        `successor` is its new key if it only changes its key (see `Revocation`).
+        """Create and sign a revocation of `peer_id`. `subject` is that member's entry, by which an
+        issuer proves its right to revoke it. `successor` is the new key of a member that only
+        changes its key.
         """
         now = int(self._clock())
         chains = [self.chain, subject.chain if subject is not None else ()]
+        # The revocation must last until the member can have no valid certificate.
         end = revoking.end_of(now, *(read_chain(chain) for chain in chains if chain))
+        # The signature is zeros until `seal` replaces it. With a successor, two more fields follow:
+        # the new key's id, and its signed consent.
         unsigned = Revocation(
             peer_id, now, reason, self.chain, bytes(SIGNATURE_BYTES), subject, end,
             *((key_id(successor), consent(peer_id, self.network, successor)) if successor else ()),
@@ -223,6 +230,7 @@ class MemberSigner:
 
     def has_left(self, entry: MemberEntry, fate: Fate) -> bool:
         words = (fate.peer_id, fate.incarnation)
+        # The votes must be exactly what `goodbye` returns.
         claims = [(vote.observer, vote.incarnation, vote.refused) for vote in fate.votes]
         if fate.state is not State.LEFT or claims != [(*words, True)]:
             return False

@@ -3,16 +3,15 @@
 Rules kept here:
 - `merge` applies an entry, and `judge` a fate. Neither checks signatures (see `verification`);
 - a member raises its incarnation with every change of its entry, and the highest incarnation wins;
-- this peer refutes any fate of itself with a higher incarnation, unless it has really left;
+- this peer refutes any fate of itself, unless it has really left;
 - the digest covers only live members and revocations, because peers may forget a dead member at
   different times;
 - a revoked member stays excluded: no entry and no fate brings it back;
 - an absent member stays in the table for `FORGET_S`, and is then moved to `former`. A relay-only
-  member stays as long as its certificate is valid, because it cannot dial the members that need it;
+  member stays as long as its certificate is valid, because it cannot dial its hidden clients;
 - an old entry does not make a former member alive. The member returns to the table as dead or left;
-- an entry with a valid certificate replaces an absent member's entry with an expired certificate,
-  whatever their incarnations. The member cannot refute an expired entry, and may have a lower
-  incarnation after a restore from a backup.
+- a renewed certificate *revives* an absent member whose old one has expired, even with a lower
+  incarnation, as after a restore from a backup. The member could not refute its expired entry.
 """
 
 from __future__ import annotations
@@ -85,7 +84,7 @@ class Membership:
         self.unchecked: set[str] = set()
         # The members that `forget` has moved out of the table. Read-only for callers.
         self.former = FormerMembers(has_certificates=bool(self._signer.authority))
-        self._digests = Digests()
+        self._digests = Digests()  # the XOR of a hash for each live member and each revocation
         # Whether `_entries` is shared with a fork, and must be copied before a change.
         self._shared = False
         self._revocations = Revocations()
@@ -94,7 +93,7 @@ class Membership:
         self.version = 0  # grows with every change
         self._toggle_in_digest(me)
         self.my_id = me.peer_id
-        # The members that only relay, by their certificates, in any state. Read-only for callers.
+        # The relay-only members, live or not. Read-only for callers.
         self.relays: set[str] = {me.peer_id} if is_relay(me.chain) else set()
 
     def fork(self, my_id: str) -> Membership:
@@ -209,13 +208,14 @@ class Membership:
     def testimony(self, peer: str) -> Fate | None:
         """A member's fate in a form that others can verify; None if it is alive or revoked.
 
-        A neighbour with an old table needs signed votes to accept a death. But the votes are lost
-        at a restart, and the neighbour may not know authors that are no longer live. In these cases
-        this peer adds its own vote, unless the member is in `unchecked`.
+        A neighbour accepts a death only with AGREEING (two) votes whose authors it knows. But votes
+        are lost at a restart, and their authors may be gone. In these cases this peer adds its own
+        vote, unless it has only copied the absence from another table (`unchecked`).
         """
         fate = self._fates.get(peer)
         if fate is None or fate.state is State.REVOKED:
             return None
+        # A suspicion needs no further vote, nor does a leave that still has its goodbye.
         if fate.is_live or (fate.state is State.LEFT and fate.votes):
             return fate
         if peer in self.unchecked:
@@ -313,7 +313,7 @@ class Membership:
         if peer == self.my_id:
             return None if self.has_left else self._refute(fate.incarnation)
         held = self._fates.get(peer)
-        if not fate.graver_than(held):
+        if not fate.graver_than(held):  # by incarnation, and then suspect < dead < left
             return None
         self._fates[peer] = fate
         self.version += 1
@@ -327,7 +327,7 @@ class Membership:
         return Change(entry, fate.state, before)
 
     def acquit(self, peer: str) -> Change | None:
-        """Make a suspect or dead member alive again; None if it is neither."""
+        """Make a suspect or dead member alive again without a refutation; None if it is neither."""
         held = self._fates.get(peer)
         if held is None or held.state not in (State.SUSPECT, State.DEAD):
             return None
@@ -370,6 +370,7 @@ class Membership:
     def revoke(self, revocation: Revocation, now: float) -> list[Change]:
         """Apply a revocation. Returns no changes if it is not new or concerns no known member."""
         held = self._revocations.held(revocation)
+        # A member that names two successors is excluded with both, so this can be several ids.
         excluded = self._revocations.add(revocation)
         if not excluded:
             return []
@@ -398,6 +399,7 @@ class Membership:
             self.version += 1
 
     def _expel(self, entry: MemberEntry, now: float) -> Change:
+        """Give a member the state REVOKED."""
         peer = entry.peer_id
         before = self._state_of(peer)
         self._fates[peer] = Fate(peer, entry.incarnation, State.REVOKED)
@@ -487,7 +489,8 @@ class Membership:
         """Handle an entry of this peer itself that another peer has sent. It is never stored.
 
         A different entry comes from before a restart, or from a second process with the same key.
-        `duplicates` tells the two apart, and decides when to refute the entry.
+        This peer refutes it with a large step (LEAP), so only a running process can ever answer
+        with a higher one. `duplicate` detects that, and then limits the rate of refutations.
         """
         current = self.me
         if entry == current or entry.incarnation < current.incarnation or self.has_left:
@@ -496,8 +499,7 @@ class Membership:
         return self._refute(entry.incarnation, by=LEAP) if is_due else None
 
     def _refute(self, incarnation: int, *, by: int = 1) -> Change | None:
-        """Refute: take an incarnation above that of a suspicion, or of an entry from before a
-        restart."""
+        """Take an incarnation that is `by` above this one, within the limit."""
         if incarnation >= MAX_HEARD_INCARNATION:
             return None
         return self._renew(min(incarnation + by, MAX_HEARD_INCARNATION))

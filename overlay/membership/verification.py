@@ -4,10 +4,9 @@ Rules kept here:
 - an item that changes nothing, because it is old or known, is dropped before its signature is
   checked. A check takes a tenth of a millisecond, and every message arrives several times;
 - a forgery ends the link to its sender (`Forged`), because honest peers verify before they forward;
-- an accusation by an unknown observer cannot be checked, and is dropped. An entry whose certificate
-  is not valid now is dropped too, and so is a new accusation by a member whose certificate has
-  expired. That member's votes inside a death stay valid, because later members must be able to
-  learn of the death;
+- an entry whose certificate is not valid now is dropped;
+- an accusation is dropped if its observer is unknown or has an expired certificate. The votes in a
+  fate stay valid after their certificates expire, so that later members can learn of a death;
 - an accusation against a higher incarnation than the member has is dropped, because it would force
   the member to jump above that number. An entry is always sent before the accusations against it,
   so honest accusations are never ahead.
@@ -39,8 +38,8 @@ def believed(
     `is_news` tells whether an accusation would change anything.
     """
     match message:
-        # The entries are verified first, because the fates and accusations of the same message may
-        # refer to them.
+        # The entries (`records`) are verified first, because the fates and accusations of the same
+        # message may refer to them.
         case News():
             entries = _entries(message.records, signer, table)
             known = _Known(table, entries)
@@ -53,11 +52,11 @@ def believed(
                 fates=_fates(message.fates, signer, known),
                 accusations=_accusations(accusations, signer, known),
             )
-        case SyncPage():
+        case SyncPage():  # a page of the neighbour's table
             entries = _entries(message.records, signer, table)
             fates = _fates(message.fates, signer, _Known(table, entries))
-            # Keep old entries of members that are absent here, unchecked. They cannot change the
-            # table, but show that the neighbour may still count these members as live.
+            # Also keep the old entries of absent members. They cannot change the table, so they
+            # need no verification. They show that the neighbour may count these members as live.
             disputed = tuple(entry for entry in message.records if _is_disputed(entry, table))
             return msgspec.structs.replace(message, records=entries + disputed, fates=fates)
         case Revoked():
@@ -67,9 +66,7 @@ def believed(
 
 
 class _Known:
-    """Looks up a member's entry, first in the message that is being verified, and then in the
-    table.
-    """
+    """Looks up a member's entry, first among the message's verified entries, then in the table."""
 
     def __init__(self, table: Membership, entries: Iterable[MemberEntry]) -> None:
         self.table = table
@@ -86,6 +83,7 @@ class _Known:
 def _entries(
     entries: tuple[MemberEntry, ...], signer: Signer, table: Membership
 ) -> tuple[MemberEntry, ...]:
+    """Return the entries that are new and valid. Raises Forged."""
     try:
         return tuple(
             entry
@@ -121,7 +119,7 @@ def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
     # The table has this death or departure already, so it is kept without a check.
     if not fate.is_live and known.table.fates.get(fate.peer_id) == fate:
         return fate
-    if fate.state is State.REVOKED:
+    if fate.state is State.REVOKED:  # only a signed `Revocation` can say that
         raise Forged("a revocation without a signature")
     entry = known.get(fate.peer_id)
     # The member has refuted this fate since, with a higher incarnation.
@@ -133,7 +131,7 @@ def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
         if not signer.has_left(entry, fate):
             raise Forged(f"a goodbye that {short(fate.peer_id)} did not sign")
         return fate
-    # The fate says suspect or dead, so the rules for accusations apply.
+    # The fate says suspect or dead. Like an accusation, it must not be ahead of the entry.
     if entry is None or fate.incarnation > entry.incarnation:
         return None
     votes = tuple(v for v in fate.votes if _is_vote_valid(fate.peer_id, v, signer, known))

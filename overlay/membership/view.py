@@ -30,18 +30,18 @@ class Report:
 
 
 class Knowledge:
-    """Updates the member table, the graphs and the outbox together."""
+    """What this peer knows of the network's members."""
 
     def __init__(self, table: Membership, graph: Neighbourhood, profile: Profile) -> None:
         self.table = table
-        self.graph = graph
+        self.graph = graph  # says to which members this peer needs links
         self.outbox = Outbox(profile.flush_s)
-        self.reports: list[Report] = []
+        self.reports: list[Report] = []  # the machine empties this list after each event
         self._listener: Listener = lambda changes, now: None
         self._has_refuted = False
 
     def listen(self, tell: Listener) -> None:
-        """Register the function that gets the table's changes, as `tell(changes, now)`."""
+        """Register the failure detector's function `tell(changes, now)` for the table's changes."""
         self._listener = tell
 
     def remember(self, members: Iterable[Member], now: float) -> None:
@@ -102,7 +102,7 @@ class Knowledge:
             self._follow([change], now)
 
     def take_doubted(self) -> bool:
-        """Whether this peer had to refute a claim about itself since the last call."""
+        """Whether this peer has had to refute a fate of itself since the last call."""
         has_refuted = self._has_refuted
         self._has_refuted = False
         return has_refuted
@@ -152,8 +152,7 @@ class Knowledge:
         self._listener(changes, now)
         for change in changes:
             entry, state, before = change
-            # `unchecked` marks an absence that was only copied from a neighbour's table. This
-            # change supersedes it.
+            # The member's state is no longer just a copy from a neighbour's table (`unchecked`).
             self.table.unchecked.discard(entry.peer_id)
             if state is before or entry.peer_id == self.table.my_id:
                 continue
@@ -168,6 +167,7 @@ class Knowledge:
             self.reports.append(Report(kind, {"peer": entry.peer_id, "name": entry.name}))
 
 
+# The usual report for each new state. ALIVE gets here only from SUSPECT.
 _KINDS = {
     State.ALIVE: "member.refuted",
     State.SUSPECT: "member.suspect",
