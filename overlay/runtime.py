@@ -4,9 +4,8 @@ Each connection has its own task, which catches all its errors. So a misbehaving
 connection, and causes no other harm. These tasks and one timer call the machine. Its effects are
 performed at once and never wait: if a link's queue of messages is full, the link ends instead.
 
-The program that runs the overlay, its *host*, does not see relay-only members: `members`, `links`,
-`graph.wanted`, the mixing graphs, notes, blobs, and the events about members and links leave them
-out. Only `table`, `all_links` and the events `relay.*` show them.
+The program that runs the overlay is its *host*. Relay-only members are left out of all that the
+host sees, except `table`, `all_links` and the events `relay.*`.
 """
 
 from __future__ import annotations
@@ -115,6 +114,8 @@ class Overlay:
         self._nursery = nursery
         self._stepped = trio.Event()  # set after each event that the machine handled
         self.host = make_host(self)
+        # `_live` runs the open links. `_acceptor` and `_connector` make the handshakes of incoming
+        # and of dialled connections, and hand them to it.
         self._live = LiveLinks(
             machine, signer, network, self.host.listener, self.step, profile, resources
         )
@@ -135,12 +136,12 @@ class Overlay:
 
     @property
     def members(self) -> Participants:
-        """The members that the host sees."""
+        """The member table without the relay-only members."""
         return self._participants
 
     @property
     def table(self) -> Membership:
-        """The whole member table, with relays; read-only."""
+        """The whole member table; read-only."""
         return self._machine.table
 
     @property
@@ -150,12 +151,12 @@ class Overlay:
 
     @property
     def links(self) -> dict[str, Link]:
-        """Live links by peer id, without those to members that only relay; read-only."""
+        """The open links by peer id, without those to relay-only members; read-only."""
         return self._live.without_relays
 
     @property
     def all_links(self) -> dict[str, Link]:
-        """Live links by peer id, including those to relays; read-only."""
+        """All open links by peer id; read-only."""
         return self._live.by_peer
 
     def version_of(self, peer: str) -> int:
@@ -171,9 +172,7 @@ class Overlay:
         return self._connector.failures
 
     def version_conflicts(self) -> tuple[VersionConflict, ...]:
-        """The peers that cannot link with this peer, because their release or this release is too
-        old.
-        """
+        """The peers that cannot link with this peer, because they share no protocol version."""
         return self._live.conflicts.at(trio.current_time())
 
     @property
@@ -182,17 +181,17 @@ class Overlay:
         return self._machine.reach.is_hidden
 
     def duplicate(self) -> MemberEntry | None:
-        """The entry of another daemon that runs with this peer's key (`duplicates`), or None."""
+        """The entry of another daemon that runs with this peer's key, or None."""
         return self._machine.table.duplicate.at(trio.current_time())
 
     def clock_ahead_s(self) -> float | None:
-        """How far this machine's clock is ahead of its neighbours' clocks (`clocks`), None if no
-        neighbour has sent its time."""
+        """How far this computer's clock is ahead of its neighbours' clocks; None if no neighbour
+        has sent its time."""
         readings = [link.clock for link in self.links.values() if link.clock is not None]
         return ahead_s(readings, wall_s=time.time(), monotonic_s=trio.current_time())
 
     def traffic(self) -> Traffic:
-        """Bytes until now, including websocket frames and handshakes."""
+        """The bytes sent and received so far, including websocket frames and handshakes."""
         return self._live.meter.total()
 
     def passed_on(self) -> PassedOn:
@@ -201,7 +200,7 @@ class Overlay:
 
     @property
     def network(self) -> Dialling:
-        """Connects to any address in `ways_to`."""
+        """Opens connections to the addresses that `ways_to` returns, also through relays."""
         return self._live.network
 
     def ways_to(self, peer: str) -> list[str]:
@@ -214,8 +213,7 @@ class Overlay:
         """Set how many connections this peer relays at a time; 0 stops relaying."""
         self._resources.relayed = connections
         self._machine.reach.passes_on = connections > 0
-        # Close the links of the members that are reached through this peer (its `clients`), so that
-        # they choose other members for that.
+        # Close the links of the members that use this peer as their relay, so they choose another.
         if not connections:
             for peer in self.graph.clients.intersection(self.all_links):
                 self.all_links[peer].close("passes on no connections any more")
@@ -242,9 +240,11 @@ class Overlay:
         progress: Progress = lambda received, size: None,
         ahead: bool = False,
     ) -> tuple[Offer, memoryview]:
-        """Fetch a blob from a neighbour, as soon as its data link is up. If the link is lost, the
-        transfer continues over the next link. `DataLink.fetch` explains the arguments. Raises
-        FetchFailed.
+        """Fetch the blob `version` of a stream from a neighbour. `scope` is the stream's owner,
+        such as a job. If the link is lost, the transfer continues over the next link.
+
+        `check` raises FetchFailed to reject the sender's offer before any memory is allocated. With
+        `ahead`, the blob need not exist yet. Raises FetchFailed.
         """
         assembly = None  # the part of the blob that has arrived before an interruption
         lost = None  # the data link on which the interruption has happened
@@ -281,7 +281,7 @@ class Overlay:
             while True:
                 link = self.links.get(peer)
                 if link is not None and not link.ended.is_set():
-                    if link.data is None:
+                    if link.data is None:  # a data link may be opened only on demand
                         link.data_wanted.set()
                         await link.data_ready.wait()
                     if link.data is not None and not link.data.ended.is_set():
@@ -317,9 +317,7 @@ class Overlay:
         self.step(Wake())
 
     def end_lost_connections(self) -> None:
-        """End the links whose local address this machine no longer has. Live peers then connect
-        again.
-        """
+        """End the links whose local address this computer has lost, so that they are redialled."""
         for link in list(self.all_links.values()):
             end = local_end(link.socket.stream)  # (host, port)
             if end is not None and not is_local(end[0]):
@@ -330,7 +328,7 @@ class Overlay:
         self._live.revoke(revocation)
 
     def set_topology(self, choice: Choice) -> None:
-        """Use the job's mixing graph."""
+        """Set the topology of the first job."""
         self._perform(self._machine.set_topology(choice, trio.current_time()))
 
     def set_job(self, job: str, choice: Choice, members: frozenset[str]) -> None:
@@ -342,9 +340,8 @@ class Overlay:
         self._perform(self._machine.limit_job(job, members, trio.current_time()))
 
     def average_exactly(self, but: frozenset[str] | None, job: str = "") -> None:
-        """Also keep the links on which a job's peers compute their exact average (`graph.exact`).
-
-        `but` has the peers to leave out. If it is None, these links are no longer kept.
+        """Also keep the links for a job's merge (`graph.exact`), among its members except those in
+        `but`. None drops these links. The job '' is the first job.
         """
         self._perform(self._machine.average_exactly(but, trio.current_time(), job))
 
@@ -371,7 +368,7 @@ class Overlay:
                 case CloseLink():
                     if (link := self._live.remove(effect.peer)) is not None:
                         link.close(effect.reason)
-                case Found():
+                case Found():  # this peer is to be the founder
                     log.info("no reachable peer has a network: founding a new one")
                     self._live.adopt(new_id())
                 case Report() if self._is_other_relay(effect.data.get("peer", "")):
@@ -384,9 +381,7 @@ class Overlay:
         return peer in self.table.relays and peer != self.my_id
 
     def _on_relay_report(self, report: Report) -> None:
-        """Report a relay's new state. If the relay was revoked, end the links that lead through
-        it.
-        """
+        """Report a relay-only member's new state. If it is revoked, end the links through it."""
         # A kind is, for example, "member.dead". Reports about a relay's links are dropped.
         subject, _, change = report.kind.partition(".")
         if subject != "member":
@@ -405,6 +400,7 @@ class Overlay:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._live.watch_certificates)
             nursery.start_soon(self._run_timers)
+            # Accept the connections that come through a relay.
             nursery.start_soon(self._live.relay.answer_calls, self._acceptor.accept)
             # NOWHERE means that this peer accepts no connections, not even by hole punching.
             if listen == NOWHERE:

@@ -1,10 +1,9 @@
 """The overlay's timeouts and intervals, derived from the heartbeat interval and round-trip time.
 
-There are three profiles. `lan` is the default. `local` is for many peers on one machine (tests,
-demonstrations): it sends heartbeats twice as often. `wan` is for slow connections. The timeouts of
-each profile grow if a peer measures longer round trips.
+The profile `lan` is the default. `local` is for many peers on one machine, as in tests, and `wan`
+is for slow connections. The timeouts of each profile grow if a peer measures longer round trips.
 
-Failure detection is like SWIM with Lifeguard, which the formulas cite.
+Failure detection follows SWIM and its extension Lifeguard, which the library memberlist implements.
 """
 
 from __future__ import annotations
@@ -12,24 +11,20 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, replace
 
-# A measured round trip counts as at most this multiple of the profile's `trip_s`. Lifeguard limits
-# its local health multiplier in the same way.
+# A measured round trip counts as at most this multiple of the profile's `trip_s`. Lifeguard also
+# stretches the timeouts of a slow peer by at most this factor.
 SLOWEST = 9
 
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """The two basic times of the overlay, and the timeouts that follow from them. All are in
-    seconds.
+    """The overlay's two basic times, and the timeouts that follow from them, in seconds.
 
-    `heartbeat_s`: the interval between two heartbeats on a link. A shorter interval detects silent
-    peers earlier and costs more traffic. SWIM's protocol period and memberlist's ProbeInterval are
-    1 s as well.
-    `trip_s`: the longest round trip between two healthy neighbours. On a LAN, scheduling delays on
-    both sides dominate; on a WAN, the network latency (memberlist's ProbeTimeout has the same
-    purpose: 0.5 s on a LAN, 3 s on a WAN, not adaptive).
-
-    The formulas below count in beats (`heartbeat_s`) and trips (`trip_s`).
+    - `heartbeat_s`, a *beat*: the interval between two heartbeats on a link. A shorter one detects
+      silent peers earlier and costs more traffic. SWIM and memberlist use 1 s as well;
+    - `trip_s`, a *trip*: the longest round trip between two healthy neighbours. On a LAN it is
+      mostly scheduling delay, and on a WAN network latency. memberlist's ProbeTimeout has the same
+      purpose, and is fixed at 0.5 s on a LAN and 3 s on a WAN.
     """
 
     heartbeat_s: float = 1.0
@@ -71,26 +66,26 @@ class Profile:
 
     @property
     def hard_wait_s(self) -> float:
-        """10 trips: if some observers report that a member refuses connections, peers wait this
-        long for a majority of such reports, which proves the death. Without one, the member becomes
-        suspect. All observers dial within one trip of each other. The rest of the time lets their
-        accusations spread, even if half of the network dies at once.
+        """10 trips: a member is dead at once if a majority of its observers report that its port
+        refuses connections. With fewer such reports, peers wait this long for more, and then make
+        the member suspect. All observers dial within one trip of each other. The rest of the time
+        lets their accusations spread, even if half of the network dies at once.
         """
         return 10 * self.trip_s
 
     @property
     def suspicion_shortest_s(self) -> float:
-        """8 trips: the time that a member has to answer if a majority of its observers accuses it.
-        The accusations and the answer each cross the overlay: with degree 6, 10,000 peers are 6
-        hops apart, so this takes 12 one-way trips, and a third more for queues. Lifeguard's minimum
-        is also a multiple of log n (section IV-B).
+        """8 trips: how long a member has to refute if a majority of its observers accuses it. The
+        accusations and the refutation each cross the overlay. With 6 neighbours each, 10,000 peers
+        are 6 hops apart, so both ways take 6 trips; 2 more are for queues. Lifeguard's minimum is
+        also a multiple of log n (section IV-B).
         """
         return 8 * self.trip_s
 
     @property
     def suspicion_longest_s(self) -> float:
         """6 times the shortest, like memberlist's SuspicionMaxTimeoutMult: how long a member has to
-        answer if only two observers accuse it."""
+        refute if only two observers accuse it."""
         return 6 * self.suspicion_shortest_s
 
     # Dialling.
@@ -121,17 +116,17 @@ class Profile:
 
     @property
     def courtesy_s(self) -> float:
-        """5 trips: when two peers need a link, the one with the higher id waits this long for the
-        other's dial before it dials itself. This avoids double links, and still works if only one
-        of them can dial.
+        """5 trips: when two peers need a link, one of them (usually the higher id) waits this long
+        for the other's dial before it dials itself. This avoids double links, and still works if
+        only one of them can dial.
         """
         return 5 * self.trip_s
 
     @property
     def heal_s(self) -> float:
-        """4 beats, ±50 %: how often each peer dials one or two members that it believes to be gone.
-        After a partition into two halves of n / 2 peers, the first link between the halves opens
-        after about heal_s / n + one dial. This costs at most half a dial per second.
+        """4 beats, ±50 %: how often each peer dials one or two absent members, so that a split
+        network heals. If n peers are split into halves, the first link between them opens after
+        about heal_s / n and one dial. A peer makes at most half a dial per second for this.
         """
         return 4 * self.heartbeat_s
 
@@ -139,7 +134,7 @@ class Profile:
         """The wait between two dials of an address that has not answered for `absent_s`. It grows
         with the fourth root, so that members meet within a minute even after a long outage: with
         `lan` it is 5 s after a minute, 11 s after an hour, 31 s after a weekend and 69 s after 60
-        days. Serf redials every 30 s, but only for a day."""
+        days. Serf, which builds on memberlist, redials every 30 s, but only for a day."""
         return self.heal_s * math.pow(1 + absent_s / 60, 1 / 4)
 
     @property

@@ -1,12 +1,11 @@
 """Simulates how peers open links: direct and relayed dials, and handshakes.
 
-The decisions come from the same code as in the real overlay. `overlay.machine.reach` says which
-addresses a dial tries, and `overlay.machine.handshake` says which peers get a link. Hole punching
-always fails, as with routers that use random ports.
+As in a daemon, `overlay.machine.reach` chooses a dial's addresses, and `overlay.machine.handshake`
+says which peers get a link. Hole punching always fails, as with routers that use random ports.
 
-In the methods, `peer` dials and `other` is dialled. `network.later(delay_s, f, *args)` schedules a
-call. With `peer.do` before `f`, the call is made by that peer's process: it waits while the
-process is stopped, and is dropped if the process was killed.
+A dial runs `_try_next` for each address, `_on_hello` at the dialled peer (`other`), and then
+`_on_welcome` at the dialling `peer`. `network.later(delay_s, f, *args)` schedules a call. With
+`peer.do` before `f`, the call waits while that peer is stopped, and is dropped if it is killed.
 """
 
 from __future__ import annotations
@@ -60,13 +59,14 @@ class Dials:
         self._rng = rng
 
     def start(self, peer: SimulatedPeer, dial: Dial) -> None:
-        """Begin a dial, which tries its addresses in order. A failed dial counts as "refused"
-        unless one of its direct addresses was "unreachable".
+        """Begin a dial. If it fails, its outcome is "refused" (no process listens), unless one of
+        its direct addresses was "unreachable". It is "declined" if the link is rejected.
         """
         self._try_next(peer, dial, peer.machine.reach.routes(dial), "refused")
 
     def back(self, peer: SimulatedPeer, effect: DialBack) -> None:
-        """Simulate a `DialBack`. Only its first address is tried."""
+        """Simulate a `DialBack`, by which `peer` tests whether a linked member can be dialled. Only
+        the first address is tried. After a success, both machines get an event."""
         network = self._network
         other = next((network.listener(address) for address in effect.addresses), None)
         if other is None or not other.is_up or not self._can_dial(peer, other):
@@ -152,7 +152,7 @@ class Dials:
             network.later(self._delay_s(2), self._try_next, peer, dial, routes, outcome)
         else:
             # This takes three handshakes: of the caller with the relay, of the target with the
-            # relay, and of the two peers with each other.
+            # relay, and of the two peers with each other. The relay's messages come on top.
             network.count(4 * DIAL_MESSAGES, 3 * DIAL_BYTES)
             took_s = self._delay_s(3 * HANDSHAKE_TRIPS + 3)
             return_s = self._delay_s(2)
@@ -161,7 +161,8 @@ class Dials:
     def _on_hello(
         self, peer: SimulatedPeer, other: SimulatedPeer, dial: Dial, return_s: float, relay: str
     ) -> None:
-        """The hello of `peer` arrives at `other`. `relay` is an id, or '' for a direct link."""
+        """The hello of `peer` arrives at `other`. `return_s` is the time that the answer will take.
+        `relay` is an id, or '' for a direct link."""
         network = self._network
         if not peer.running:
             return
@@ -179,11 +180,11 @@ class Dials:
             dialling,
             instance=peer.instance,
             link_id=NO_LINK_ID,
-            adopting=not dialling.network_id,
+            adopting=not dialling.network_id,  # a peer without a network joins the other's
             now=network.now,
         )
         if not relay:
-            network.handle(other, Arrived(peer.id))
+            network.handle(other, Arrived(peer.id))  # `other` learns that it can be dialled
         refuse = refusal(hello, accepting, is_adopting=False, now=network.now)
         if refuse is not None:
             self._decline(peer, other, dial, hello, refuse, return_s)
@@ -204,8 +205,8 @@ class Dials:
         refuse: Refuse,
         return_s: float,
     ) -> None:
-        """Let `other` refuse the link. If neither peer has a network yet, they tell each other the
-        lowest id that they know, to agree on a founder.
+        """Let `other` refuse the link. Peers without a network (*homeless* ones) exchange their
+        `candidacy` in this way: the lowest id that they know, to agree on a founder.
         """
         network = self._network
         if refuse.kind == "homeless" and hello.candidacy is not None:
@@ -213,7 +214,7 @@ class Dials:
         if refuse.candidacy is not None:
             met = MetHomeless(refuse.candidacy, dial.target)
             network.later(return_s, peer.do, network.handle, peer, met)
-        crossed = refuse.kind == "duplicate"
+        crossed = refuse.kind == "duplicate"  # both peers have dialled each other at once
         failed = DialFailed(dial.target, "declined", refuse.reason, crossed)
         network.later(return_s, peer.do, network.handle, peer, failed)
 

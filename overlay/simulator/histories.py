@@ -1,16 +1,13 @@
 """Simulates random series of failures (*histories*), and checks that the overlay heals after each.
 
 Start reading at `live_through`. The random seed determines a network of 2 to 200 members, some of
-which are hidden or are relays. It also determines a series of events: crashes, cut connections,
-long outages, restarts, restores from a backup, changes of address, and short-lived members. The
-events overlap: the time between two events is random, and often too short for the network to heal.
+which are hidden or relay-only. It also determines a series of events, such as crashes, outages and
+restores from a backup. The time between two events is often too short for the network to heal.
 
 The invariant (docs/operation/failure-detection.md): when the history has ended, two running members
-belong together if one knows an address at which the other answers. Each such group becomes one
-overlay, whose members count exactly each other as alive.
-
-The history keeps its own list of the addresses that each member has learnt. So if a member wrongly
-forgets an address, the check still expects the member to find the other one.
+belong together if one has learnt an address at which the other answers. Each such group becomes one
+overlay, whose members count exactly each other as alive. The history keeps its own list of the
+learnt addresses, so that the check also catches a member that wrongly forgets one.
 
 An outage of days is a jump of all clocks, because its heartbeats would take too long to simulate.
 Certificates do not expire here.
@@ -41,8 +38,8 @@ from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import LinkMessage
 
 MAX_MEMBERS = 200
-MAX_SHORT_LIVED = 240
-OUTAGE_DAYS = (0.2, 3.0, 3.0, 14.0, 60.0)
+MAX_SHORT_LIVED = 240  # how many members come and go in one event
+OUTAGE_DAYS = (0.2, 3.0, 3.0, 14.0, 60.0)  # an outage draws its length from these
 # The network has healed if the invariant holds for this many seconds without a break. This is
 # longer than a member can stay suspect.
 STAYS_S = 10
@@ -59,7 +56,7 @@ class Outcome:
     survivors: int
     # A description of each event.
     events: tuple[str, ...]
-    # Seconds from the last event; None if not healed in time.
+    # Seconds from the history's end until the network had healed; None if not in time.
     healed_s: float | None
     # What was still wrong at the time limit; '' if the network healed.
     flaw: str
@@ -82,6 +79,7 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
     groups = history.groups()
     ended_at = last_violation_at = network.now
     flaw = ""
+    # Check each second, until the invariant has held for STAYS_S or was broken after `limit_s`.
     while network.now - last_violation_at < STAYS_S and last_violation_at - ended_at <= limit_s:
         network.run_for(1.0)
         if violation := next(filter(None, map(_describe_violation, groups)), ""):
@@ -100,8 +98,8 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
 
 
 class VerifyingNetwork(SimulatedNetwork):
-    """A simulated network that verifies messages as a daemon does: it drops the parts that a daemon
-    would not believe, such as accusations signed by unknown members.
+    """A simulated network whose peers verify messages as a daemon does. So they drop some parts,
+    such as accusations by unknown members.
     """
 
     def arrive(
@@ -134,13 +132,14 @@ class History:
         self._relay_count = min(rng.choice([0, 0, 1, 2]), self.size - 1)
         self._hidden: set[int] = set()  # the members that are hidden for good
         self._entries: dict[int, MemberEntry] = {}  # as each member's owner has configured it
-        self._seed_addresses: dict[int, tuple[str, ...]] = {}  # from each member's ticket
-        # Whether members keep their tickets' addresses as seeds, which they dial again later.
-        # Otherwise they dial such an address only once, to join.
+        # By member: its ticket's addresses, if it keeps them to dial them again later.
+        self._seed_addresses: dict[int, tuple[str, ...]] = {}
+        # Whether members do so. Otherwise they dial such an address only once, to join.
         self._keeps_seed_addresses = rng.random() < 0.5
         # For each member, the newest entry that it has seen of every other member.
         self._learnt: dict[int, dict[str, MemberEntry]] = {}
         self._backups: dict[int, Backup] = {}
+        # The members join one by one, and then get time to open their links.
         for _ in range(self.size):
             self._join()
             self.network.run_for(0.05)
@@ -218,7 +217,7 @@ class History:
         if self._rng.random() < 0.5:
             self.network.cut_off(*numbers)
             return f"{len(numbers)} are cut off"
-        self.network.partition([], numbers)
+        self.network.partition([], numbers)  # all other members belong to the first group
         return f"{len(numbers)} are split from the rest"
 
     def _outage(self) -> str:
@@ -309,6 +308,7 @@ class History:
         """Give a member a new address, or swap it with that of a member that does not run."""
         entry = self._entries[number]
         addresses: tuple[str, ...] = (f"wss://moved{len(self.events)}.{number}:7400",)
+        # This member does not run now, so the list is never empty.
         free = [n for n in self._entries if n not in self._hidden and n not in self._running()]
         if self._rng.random() < 0.3:
             other = self._rng.choice(free)
@@ -341,6 +341,7 @@ class History:
         limit = len(candidates) - spare
         if limit < 1:
             return []
+        # `count` is usually small. Half of the time, use its mirror image, which is near `limit`.
         count = int(self._log_uniform(1, limit + 1))
         return sorted(self._rng.sample(candidates, self._rng.choice([count, limit + 1 - count])))
 

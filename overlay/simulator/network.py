@@ -3,7 +3,7 @@
 This module is the driver of each peer's real `OverlayMachine`. `connections` delivers the messages,
 `dials` opens the links, and the base class `Timeline` is the simulated clock.
 
-All random numbers come from the seed, and nothing depends on the order of a set, so the same seed
+All random numbers come from `seed`, and nothing depends on the order of a set, so the same seed
 always gives the same events.
 """
 
@@ -47,9 +47,8 @@ from overlay.wire.messages import LinkMessage
 class Stored:
     """The part of a daemon's member table that survives a restart."""
 
-    # The other members in the table.
-    members: tuple[Member, ...] = ()
-    former: tuple[Absent, ...] = ()
+    members: tuple[Member, ...] = ()  # without this peer
+    former: tuple[Absent, ...] = ()  # each with the length of its absence
 
     @classmethod
     def of(cls, table: Membership, now: float) -> Stored:
@@ -73,12 +72,12 @@ class SimulatedNetwork(Timeline):
         # The number of messages that all peers have sent, and their total size on the wire.
         self.messages = 0
         self.bytes = 0
-        self._conditions = conditions
+        self._conditions = conditions  # latency and packet loss
         self._rng = random.Random(f"lines {seed}")
         self._dials = Dials(self, conditions, self._rng)
         self._transport = Transport(self, conditions, self._rng)
-        # The group of each peer in a partition, by peer id. Packets pass only within a group. Peers
-        # without an entry form one group. Each cut-off peer has a negative group of its own.
+        # By peer id: its group. Packets pass only within a group. `partition` makes the positive
+        # groups, and `cut_off` a negative one for each peer. All other peers form one more group.
         self._groups: dict[str, int] = {}
         self.hidden: set[str] = set()  # ids of peers that cannot be dialled
         self._by_id: dict[str, SimulatedPeer] = {}
@@ -110,8 +109,8 @@ class SimulatedNetwork(Timeline):
         """Start these peers in a steady state: all tables are equal, and all links open within one
         heartbeat interval.
 
-        The table and the hash rings are built only once. Each peer gets a copy that shares memory
-        until it changes (`fork`).
+        The table and the hash rings, which determine the neighbours, are built only once. Each peer
+        gets a copy that shares memory until it changes (`fork`).
         """
         table = Membership(entries[0])
         for entry in entries[1:]:
@@ -129,17 +128,16 @@ class SimulatedNetwork(Timeline):
         for other_id in sorted(peer.machine.graph.wanted):
             other = self._by_id[other_id]
             entry = other.machine.table.me
-            # A member announces relays if it cannot be dialled. The link needs a relay only if that
-            # holds for both ends.
+            # A hidden member's entry names relays. A link needs one only if both ends are hidden.
             relay = entry.relays[0] if own_entry.relays and entry.relays else ""
             # The end that comes first creates the connection for both.
             connection = other.connections.get(peer.id) or Connection(
                 dialler=min(peer.id, other_id), since=self.now, relay=relay
             )
             peer.connections[other_id] = connection
-            # In a steady state, a peer has reached every neighbour that can be dialled. So tell the
-            # machine that it has dialled such a link itself, by giving LinkUp a `target`. Of a
-            # relayed link, only one end is told so.
+            # In a steady state, a peer knows which neighbours it can dial. The machine learns that
+            # from a LinkUp with a `target`, which means that it has dialled. So both ends may get
+            # one, except on a relayed link.
             is_dialled = connection.dialler == peer.id if relay else not entry.relays
             target = other_id if is_dialled else ""
             digest = peer.machine.table.digest
@@ -147,7 +145,7 @@ class SimulatedNetwork(Timeline):
             effects = peer.machine.handle(event, self.now)
             if not own_entry.relays:
                 peer.machine.reach.arrived(other_id)  # as if the other end had dialled this peer
-            # The peer's other links open in this same loop, so its dials for them are dropped.
+            # Drop the dials, because this loop opens the peer's other links too.
             self.perform(peer, [effect for effect in effects if type(effect) is not Dial])
 
     def kill(self, *numbers: int) -> None:
@@ -282,7 +280,7 @@ class SimulatedNetwork(Timeline):
         return bool(groups) and groups.get(first) != groups.get(second)
 
     def is_stuck(self, connection: Connection, first: str, second: str) -> bool:
-        """Whether messages on a connection between two peers do not get through now."""
+        """Whether the path between two peers is cut now, or the path through their relay."""
         relay = connection.relay
         return self.is_cut(first, second) or (
             bool(relay) and (self.is_cut(first, relay) or self.is_cut(relay, second))
@@ -343,6 +341,7 @@ class SimulatedNetwork(Timeline):
     # Messages.
 
     def _send(self, peer: SimulatedPeer, to: str, message: LinkMessage) -> None:
+        """Count a message, and pass it to the transport, which later calls `arrive`."""
         self.messages += 1
         self.bytes += wire_bytes(size_of(message))
         self.sent(peer, message)

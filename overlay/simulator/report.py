@@ -39,14 +39,15 @@ class Settings:
     seed: int
     # A key of SCENARIOS.
     scenario: str
-    options: Options
+    options: Options  # of the scenario, such as the fraction of peers that fail
     # The overlay's timeouts: a key of PROFILES.
     profile: str = "lan"
-    # The distribution of the latency, in a format of `parse_latency`.
+    # The distribution of the latency; `parse_latency` lists the formats.
     latency: str = "lan"
     # The probability that a packet is lost.
     loss: float = 0.0
-    hidden: float = 0.0  # the fraction of peers that cannot be dialled
+    # The fraction of peers that are hidden.
+    hidden: float = 0.0
 
 
 def simulate(settings: Settings) -> dict[str, Any]:
@@ -58,6 +59,8 @@ def simulate(settings: Settings) -> dict[str, Any]:
         network_id=_id_of(settings.seed, "network"),
     )
     entries = [make_entry(settings.seed, number) for number in range(settings.peers)]
+
+    # Start in the steady state, and measure its traffic and its graph of links.
     network.settle(_hide(entries, settings, network.hidden))
     network.run_for(PROFILES[settings.profile].heartbeat_s)  # until every link is up
     messages_before = network.messages
@@ -65,11 +68,12 @@ def simulate(settings: Settings) -> dict[str, Any]:
     network.run_for(QUIET_S)
     steady = _rates(network, messages_before, bytes_before, QUIET_S, settings.peers)
     before = analyse(network.links())
-    network.kinds.clear()
+
+    # Run the scenario.
+    network.kinds.clear()  # the counts of events, such as `member.dead`
     messages_before = network.messages
     bytes_before = network.bytes
     began = network.now
-
     context = ScenarioContext(
         network,
         settings.options,
@@ -79,6 +83,8 @@ def simulate(settings: Settings) -> dict[str, Any]:
     measurements = SCENARIOS[settings.scenario](context)
     took = network.now - began
     during = _rates(network, messages_before, bytes_before, took, len(network.up()))
+
+    # Let the last suspicions end, and measure the survivors' graph.
     network.run_for(AFTERMATH_S)
     after = analyse(network.links(context.survivors()))
     return {
@@ -120,7 +126,10 @@ def table(report: dict[str, Any]) -> str:
     return "\n".join(lines)
 
 
+# The report's keys that get no row in the table.
 HEADER = ("scenario", "peers", "seed", "profile", "latency", "loss", "hidden", "options", "events")
+# The labels of the rows, if a key does not explain itself. What the peers "know" is the scenario's
+# news, such as a death.
 LABELS = {
     "known_first_s": "first peer knows after (s)",
     "known_median_s": "median peer knows after (s)",
@@ -163,9 +172,10 @@ def _round(value: Any) -> Any:
 
 
 def _hide(entries: list[MemberEntry], settings: Settings, hidden: set[str]) -> list[MemberEntry]:
-    """Hide a fraction of the peers, so that they cannot be dialled and announce relays. Add their
-    ids to `hidden`, and return the new entries."""
+    """Hide a fraction of the peers: add their ids to the set `hidden`, and return all entries, with
+    relays added to theirs."""
     rng = Random(f"hidden {settings.seed}")
+    # At least one peer stays public, as a relay.
     count = min(round(settings.hidden * len(entries)), len(entries) - 1)
     hidden |= {entry.peer_id for entry in rng.sample(entries, count)}
     public = [entry.peer_id for entry in entries if entry.peer_id not in hidden]
@@ -191,5 +201,6 @@ def make_entry(seed: int, number: int) -> MemberEntry:
 
 
 def _id_of(seed: int, name: str) -> str:
+    """Derive a peer's or network's id, in the form of a real one: 32 bytes in base32."""
     digest = hashlib.blake2b(f"{seed}/{name}".encode(), digest_size=32).digest()
     return base64.b32encode(digest).decode().rstrip("=").lower()

@@ -1,12 +1,11 @@
 """The simulator's scenarios: each causes failures and measures the network's recovery.
 
 A scenario gets a network in its steady state, and returns measurements in simulated seconds, counts
-and rates. In a *whole network*, all running peers are connected and have the links to all their
-neighbours. Every scenario measures how long it takes to become whole after the last failure
-(`healed_s`).
+and rates. A network is *whole* if all running peers are connected and have the links to all their
+neighbours. `healed_s` is the time from the last failure until it is whole again.
 
-The measurements `known_first_s`, `known_median_s` and `known_last_s` say how soon the news of a
-scenario spread, such as a death or a new member. They are None if they do not apply.
+`known_first_s`, `known_median_s` and `known_last_s` say how soon the first, the median and the last
+peer learnt the scenario's news, such as a death. They are None if they do not apply.
 
 The docstrings of the functions in SCENARIOS are shown in the command's help.
 """
@@ -25,7 +24,7 @@ from overlay.simulator.peer import SimulatedPeer
 from overlay.wire.entries import MemberEntry, State
 
 CHECK_EVERY_S = 0.1
-# Long enough for every suspicion to be confirmed or refuted.
+# The time after a failure in which every suspicion is confirmed or refuted.
 AFTERMATH_S = 10.0
 
 Measurements = dict[str, Any]
@@ -36,14 +35,15 @@ class Options:
     """The options of all scenarios; each scenario uses some of them."""
 
     fraction: float = 0.5  # the fraction of peers that fail; at least one does
-    how: str = "crash"  # kill: crash (links reset), blackhole (packets dropped), stop (SIGSTOP)
+    # How peers fail in `kill` and `relays`: "crash" (links are reset), "blackhole" (packets are
+    # dropped) or "stop" (SIGSTOP).
+    how: str = "crash"
     duration_s: float = 60.0  # how long the failures continue
     joins: float = 1.0  # new peers per second, in `churn`
     leaves: float = 1.0  # departures per second, in `churn`; half of them are crashes
-    # Into how many groups `partition` splits the network.
-    groups: int = 2
-    down_s: float = 3.0  # mean length of an interruption
-    up_s: float = 10.0  # mean time between interruptions
+    groups: int = 2  # into how many groups `partition` splits the network
+    down_s: float = 3.0  # the mean length of an interruption, in `slow` and `flap`
+    up_s: float = 10.0  # the mean time between two interruptions
     limit_s: float = 120.0  # how long to wait for the recovery
 
 
@@ -73,8 +73,9 @@ class ScenarioContext:
         """Run the simulation until the network is whole and `also()` is true, or until the time
         limit.
 
-        Adds to `measurements` how long after the time `since` the survivors were connected, had all
-        their links, and were whole. A stage that is not reached in time is None.
+        Adds to `measurements` how long after the time `since` the survivors were connected
+        (`one_component_s`), had all their links (`full_degree_s`), and were whole (`healed_s`). A
+        stage that is not reached in time is None.
         """
         network = self.network
         wanted = network.neighbours_of_all(self.survivors())
@@ -114,6 +115,7 @@ def relays(context: ScenarioContext) -> Measurements:
 def _kill(context: ScenarioContext, victims: list[int]) -> Measurements:
     """Let the victims fail at once, and measure how soon the survivors detect it and recover."""
     network = context.network
+    # The network fills these arrays with the times at which its `survivors` learn of each death.
     network.learned = {network.peers[number].id: array("d") for number in victims}
     began = network.now
     match context.options.how:
@@ -141,10 +143,9 @@ def _detection_times(
 ) -> Measurements:
     """Summarize how many seconds after `began` the survivors learned of the failures.
 
-    `learned` has one array for each victim, with the time at which each survivor learned of its
-    death. So each victim has a first, a median and a last time. The result has the median of the
-    first times, the median of the median times, and the maximum of the last times. That maximum is
-    None if some survivor has not learned of some death.
+    `learned` has an array of times for each victim, and `spread` gives its first, median and last.
+    Over all victims, the result has the median of the first and of the median times, and the
+    maximum of the last times. That maximum is None if some survivor has not learned of some death.
     """
     spreads = [spread(times, began) for times in learned]
     firsts = sorted(s["first"] for s in spreads if s["first"] is not None)
@@ -222,7 +223,7 @@ def partition(context: ScenarioContext) -> Measurements:
     began = network.now
     network.partition(*(sorted(numbers[g :: options.groups]) for g in range(options.groups)))
     network.run_for(options.duration_s)
-    # Each group declares the other groups' members dead. `deaths_said` has the times of that.
+    # Each group declares the other groups' members dead. `deaths_said` has the time of each report.
     known = spread(network.deaths_said, began)
     ended = network.now
     network.heal()
@@ -252,12 +253,14 @@ def _interrupt_repeatedly(
     context: ScenarioContext, interrupt: Callable[[int], None], restore: Callable[[int], None]
 ) -> Measurements:
     """Interrupt and restore the affected peers independently, at exponentially distributed times
-    with the means `down_s` and `up_s`."""
+    with the means `down_s` and `up_s`.
+
+    A peer is *excused* during an interruption, and for AFTERMATH_S after it. If others declare it
+    dead then, the network does not count that as a false death.
+    """
     network = context.network
     options = context.options
     rng = context.rng
-    # A peer is *excused* during an interruption, and for AFTERMATH_S after it: if others declare it
-    # dead then, that is not counted as a false death.
     ends_at = network.now + options.duration_s
     # For each peer, how often an interruption has begun or ended.
     changes: Counter[int] = Counter()
@@ -289,7 +292,7 @@ def _interrupt_repeatedly(
     context.wait_until_whole(network.now, also=lambda: _tables_agree(network))
     return {
         **context.measurements,
-        # The number of affected peers, and how often one of them was rightly declared dead.
+        # The number of affected peers, and of the deaths that were not false.
         "hit": len(affected),
         "deaths_of_the_hit": len(network.true_deaths),
         "known_first_s": None,

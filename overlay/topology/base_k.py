@@ -12,7 +12,7 @@ The construction writes numbers in the base k + 1:
   all smaller ones, so that its own mean and their joint mean both become the overall mean. The next
   largest block does the same with the remaining ones, and so on. After its exchange, each block
   averages its members again;
-- the *Base-(k+1)* graph first separates the factor of n that a hyper-hypercube can handle.
+- the *Base-(k+1)* graph splits n into two factors, and uses one of these graphs for each.
 
 Examples with k = 1, so base 2:
 - 4 members form a hypercube: first the pairs (0, 1) and (2, 3) average, and then (0, 2) and (1, 3);
@@ -70,15 +70,16 @@ def _simple_graph(members: Members, base: int) -> list[Edges]:
     if has_only_small_factors:
         return _hyper_hypercube(members, base)
     blocks = _blocks(members, base)
-    # For each block: the rounds that average it before it sends, and those after it has sent. Its
-    # parts then have equal sums (`_send_share`), so averaging within each part is enough.
+    # For each block: the rounds that average it before its exchange with the smaller blocks, and
+    # those after it. Its parts then have equal sums, so averaging within each part is enough.
     before = [_hyper_hypercube(_all_of(block), base) for block in blocks]
     after = [_in_parallel([_hyper_hypercube(part, base) for part in block]) for block in blocks]
+    # All blocks average at the same time. The smaller ones repeat their rounds until block 0 ends.
     rounds = [
         [edge for averaging in before for edge in _cyclic(averaging, step)]
         for step in range(len(before[0]))
     ]
-    # In step i, block i sends its share, while the blocks that have already sent average again.
+    # In step i, block i exchanges with the smaller blocks, while the larger ones average again.
     for step in range(1 + len(after[0])):
         edges = _send_share(blocks[step:], base)
         for sent_at, averaging in enumerate(after[:step]):
@@ -90,16 +91,16 @@ def _simple_graph(members: Members, base: int) -> list[Edges]:
 def _send_share(blocks: Sequence[Block], base: int) -> Edges:
     """Return the edges with which the first block, the sender, exchanges with all later blocks.
 
-    Every receiver has one partner in each part of the sender block, so that all parts have the same
-    sum afterwards. Members of the sender block without a partner average in cliques. Their vectors
-    are already equal here; this only helps if training continues between the rounds.
+    Each member of a later block, a receiver, has one partner in each part of the sender. So all
+    parts have the same sum afterwards. The sender's other members average in cliques. That changes
+    nothing, as their vectors are equal, unless training continues between the rounds.
     """
     if len(blocks) < 2:
         return []
     sender, *later = blocks
     receivers = [member for block in later for member in _all_of(block)]
-    # The sender's share is its weight in the mean of all these blocks. Each receiver takes it in
-    # equal pieces from the sender's `len(sender)` parts.
+    # `share` is the sender's fraction of all these members, and so the weight that its vector needs
+    # at each receiver. The receiver's partners, one in each part, divide that weight equally.
     share = len(_all_of(sender)) / (len(_all_of(sender)) + len(receivers))
     edges: Edges = [
         (receiver, partner, share / len(sender))
@@ -140,7 +141,7 @@ def _clique(members: Members) -> Edges:
 
 
 def _blocks(members: Members, base: int) -> list[Block]:
-    """Split the members into blocks, one for each nonzero digit of their number, the largest first.
+    """Split n members into blocks, one for each nonzero digit of n, the largest first.
 
     The digit d at the place baseᵖ gives a block of d parts, each with baseᵖ members. For example,
     7 is 21 in base 3, which gives the blocks [[0, 1, 2], [3, 4, 5]] and [[6]].
@@ -178,6 +179,7 @@ def _factors(n: int, largest: int) -> tuple[int, ...] | None:
 
 
 def _without_small_factors(n: int, largest: int) -> int:
+    """Divide n by all its prime factors up to `largest`."""
     for factor in range(2, largest + 1):
         while n % factor == 0:
             n //= factor
@@ -190,7 +192,7 @@ def _in_parallel(groups: Sequence[list[Edges]]) -> list[Edges]:
 
 
 def _cyclic(rounds: list[Edges], step: int) -> Edges:
-    """The edges of a round; the rounds repeat until the other groups have finished."""
+    """The edges of round `step`, if `rounds` repeat for ever."""
     return rounds[step % len(rounds)] if rounds else []
 
 

@@ -1,10 +1,9 @@
 """Builds the schedules of the standard graphs (ring, torus, exponential, …) for n peers.
 
 Rules kept here:
-- equal arguments give equal schedules on every machine and Python version. A seed is a string,
-  hashed with BLAKE2b. Of `random.Random` only `random()` is used, because Python guarantees the
-  same sequence only for this method. No edge depends on a logarithm, which may differ between
-  platforms;
+- equal arguments give equal schedules on every machine and Python version. So a seed is hashed with
+  BLAKE2b, and no edge depends on a logarithm, which may differ between platforms. Python guarantees
+  the sequence only of `Random.random()`, so this module has its own `_choice` and `_shuffled`;
 - every function works for any n ≥ 0; its docstring says what happens if n is too small;
 - the job's rule sets the weights, except if the graph requires certain weights (exponential graphs,
   matchings, an explicit graph).
@@ -60,6 +59,7 @@ def torus(n: int) -> Schedule:
     if rows < 2:
         return ring(n)
     columns = n // rows
+    # `i - i % columns` is the first position in the row of i.
     right = ((i, i - i % columns + (i + 1) % columns) for i in range(n))
     down = ((i, (i + columns) % n) for i in range(n))
     return from_edges(n, itertools.chain(right, down))
@@ -76,8 +76,8 @@ def random_regular(n: int, degree: int, seed: str) -> Schedule:
         raise ValueError(f"the degree (neighbours per position) must be at least 1, not {degree}")
     if degree >= n - 1:
         return complete(n)
-    # With degree 2, only a single cycle is connected. `_paired` would draw one with a probability
-    # of only about 1/√n.
+    # With degree 2, only a single cycle is connected. The general method below would draw one with
+    # a probability of only about 1/√n.
     if degree == 2:
         order = _shuffled(range(n), _random(seed, "random-regular", n, 2))
         return from_edges(n, zip(order, order[1:] + order[:1], strict=True))
@@ -132,7 +132,7 @@ def one_peer_exponential(n: int) -> Schedule:
     average (Ying et al. 2021, section 4, lemma 1).
     """
     rounds = [_circulant(n, [2**power], 1 / 2) for power in range(_log2_up(n))]
-    return Schedule(tuple(rounds) or (mutual_rows(n, ()),))
+    return Schedule(tuple(rounds) or (mutual_rows(n, ()),))  # for n < 2, one round without edges
 
 
 def random_matching(n: int, period: int, seed: str) -> Schedule:
@@ -148,8 +148,8 @@ def static(n: int, edges: Iterable[Edge]) -> Schedule:
     """An explicit graph of edges (i, j, weight, one_way); see `Edge`.
 
     Either all edges have a weight, or none has one and the job's rule decides. Raises ValueError
-    for an edge that is duplicate or not between two different positions, for a weight outside (0,
-    1], if only some edges have a weight, and if the weights of a position add up to more than 1.
+    for a duplicate edge, a loop, an unknown position, or invalid weights. Each weight must be in
+    (0, 1], and those of a position may add up to at most 1.
     """
     # `rows[receiver][sender]` is the weight with which the receiver averages the sender's vector.
     rows: list[dict[int, float | None]] = [{} for _ in range(n)]
@@ -209,8 +209,8 @@ def _random_edges(n: int, probability: float, random: Random) -> Iterator[Pair]:
     """Each pair (i, j), i < j, with this probability. The time depends on the number of edges, not
     of pairs: the number of skipped pairs is drawn at once (geometric distribution)."""
     skipped = _geometric(1 - probability, math.comb(n, 2), random)
-    # The pairs are in the order (0, 1), (0, 2), …, (1, 2), … `at` is the index of the next edge,
-    # counted from the pair (first, first + 1).
+    # The pairs are in the order (0, 1), (0, 2), …, (1, 2), … `at` is the index of the next edge
+    # among the pairs that begin with `first`. What exceeds these is carried to the next `first`.
     at = skipped()
     for first in range(n):
         others = n - 1 - first
@@ -224,10 +224,8 @@ def _geometric(failure: float, limit: int, random: Random) -> Callable[[], int]:
     """Return a function that draws the number of failures before the first success.
 
     `failure` is the probability of a failure. A draw is the largest g with failureᵍ > u for a
-    uniform u. Results above `limit` are inexact.
-
-    The usual formula floor(log u / log failure) depends on the platform's logarithm; products are
-    the same everywhere.
+    uniform u. It uses products, because the usual floor(log u / log failure) depends on the
+    platform. A draw above `limit` may come out smaller, but is still above `limit`.
     """
     powers = [failure]  # failure to the power of 1, 2, 4, …
     for _ in range(limit.bit_length()):
@@ -328,11 +326,13 @@ def _components(n: int, edges: Iterable[Pair]) -> list[list[int]]:
 
 
 def _random(seed: str, *purpose: object) -> Random:
+    """A generator that depends only on the seed and on `purpose`."""
     text = "/".join(map(str, (seed, *purpose)))
     return Random(int.from_bytes(hashlib.blake2b(text.encode(), digest_size=16).digest()))
 
 
 def _below(limit: int, random: Random) -> int:
+    """A uniform integer from 0 to `limit` − 1."""
     return int(random.random() * limit)
 
 

@@ -6,9 +6,9 @@ Rules kept here:
 - if the graph changes from round to round, a peer has links to its partners in all rounds of the
   period.
 
-The topology `expander` is a union of hash rings (module `rings`): when a member joins or leaves, at
-most three edges per ring change. All other topologies (modules `graphs` and `base_k`) number the
-members in the order of the first ring, and are computed again after every join or departure.
+The topology `expander` is a union of *hash rings*, each of which orders the members in a circle by
+a hash of their ids. So a join or departure changes at most three edges per ring. All others number
+the members along the first ring, and compute their schedule anew after every such change.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ if TYPE_CHECKING:
 
 DEFAULT_DEGREE = 6
 
-# The peers whose vectors a peer averages, with their weights; None if the job's rule decides.
+# The weight of each partner, by its id; None if the job's rule decides.
 Row = Mapping[str, float | None]
 
 
 @dataclass(frozen=True, slots=True)
 class NamedEdge:
-    """An edge of an explicit graph between two members, by peer id or by name. If it is one-way,
-    only `one` sends its vectors to `other`."""
+    """An edge of the topology `static` between two members, each given by its id or its name. If
+    the edge is one-way, only `one` sends its vectors to `other`."""
 
     one: str
     other: str
@@ -55,7 +55,7 @@ class Choice:
       maximum number of partners per round in `base-k`, and the number of rounds of the period in
       `random-matching`.
     - `probability` is the probability of each edge in `erdos-renyi`.
-    - `edges` are the edges of the topology `static`.
+    - `edges` is the user's list of edges for `static`.
     - `own` is the user's function that builds the graph, for a name that is not in NAMES.
     - With `links_all`, all members of the graph have links to each other, even if they do not mix.
     """
@@ -74,7 +74,10 @@ class Choice:
 
 
 class Topology(Protocol):
-    """A mixing graph that follows the member table."""
+    """The mixing graphs of a job's current members.
+
+    In both implementations, `rings` has all known peers, and `is_member` selects the job's members.
+    """
 
     @property
     def is_local(self) -> bool:
@@ -116,7 +119,7 @@ class Expander:
         return self._rings.is_large(self._count, self._is_member)
 
     def invalidate(self) -> None:
-        pass
+        pass  # nothing is cached
 
     def links(self, peer: str) -> frozenset[str]:
         if not self._is_member(peer):
@@ -124,7 +127,7 @@ class Expander:
         return self._rings.neighbours(peer, self._count, self._is_member)
 
     def row(self, peer: str, number: int) -> Row:
-        return dict.fromkeys(sorted(self.links(peer)))
+        return dict.fromkeys(sorted(self.links(peer)))  # all weights are None
 
 
 class Scheduled:
@@ -143,7 +146,7 @@ class Scheduled:
 
     @property
     def problem(self) -> str:
-        self._current()
+        self._current()  # sets `_problem`
         return self._problem
 
     @property
@@ -212,9 +215,9 @@ def make(
 
 
 def exact(choice: Choice, usual: Topology, rings: Rings, is_member: IsMember) -> Scheduled:
-    """Build a topology that gives all members their exact average after one period, with one
-    partner in each round. `usual` is the topology of the normal rounds. If the user has defined
-    that graph, only its edges are used.
+    """Build the topology for the merge: it gives all members their exact average after one period,
+    with one partner in each round. If the user has defined the job's `usual` topology, the merge
+    uses only its edges, along a spanning tree.
     """
 
     def make_schedule(members: Sequence[str]) -> Schedule:

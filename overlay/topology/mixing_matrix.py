@@ -6,13 +6,12 @@ A rule computes the weights from the degrees (Metropolis, uniform), or reads the
 Rules kept here:
 - row i of a mixing matrix W contains the weights with which i averages others, W @ X is one round,
   and rows sum to 1;
-- an edge u → v of a directed graph means that u sends its vector to v. For the weight of this edge,
-  the own degree is v's in-degree, and the other's degree is u's out-degree. An undirected edge
-  counts in both directions;
-- the spectral gap is 1 − |λ₂|, where λ₂ has the second largest absolute value of all eigenvalues,
-  also for matrices that are not symmetric. It is the convergence rate when a round is repeated, and
-  equals 1 − ρ(W − J/n), with ρ the spectral radius and J all ones (Ying et al., "Exponential Graph
-  is Provably Efficient for Decentralized Deep Training", NeurIPS 2021, section 3).
+- an edge u → v of a directed graph means that u sends its vector to v. Its weight is computed from
+  v's in-degree (`own_degree`) and u's out-degree. An undirected edge counts in both directions;
+- J/n is the matrix that gives every peer the mean: J is all ones;
+- the spectral gap is 1 − |λ₂|, where λ₂ is W's eigenvalue with the second largest absolute value.
+  It is the convergence rate when a round is repeated, also if W is not symmetric (Ying et al.,
+  "Exponential Graph is Provably Efficient for Decentralized Deep Training", NeurIPS 2021, §3).
 
 networkx, numpy and scipy are imported inside the functions, so that a daemon needs memory for them
 only if a user requests an analysis.
@@ -38,11 +37,11 @@ Peer = TypeVar("Peer", bound=Hashable)
 # iteration (ARPACK), and the diameter is not computed.
 MAX_DENSE = 1500
 
-# Lanczos iteration stops at this residual, which bounds the error of a symmetric matrix's
-# eigenvalue. The measured error is much smaller: 2.4e-7 on a ring of 10,000, the slowest of the
-# named graphs (3 s), and below 1e-9 on a random regular graph (0.3 s). More vectors need fewer but
-# more expensive restarts.
+# Lanczos iteration stops at this residual, which bounds the eigenvalue's error. Measured errors are
+# much smaller: 2.4e-7 on a ring of 10,000 (the slowest graph, 3 s), and below 1e-9 on a random
+# regular graph (0.3 s).
 LANCZOS_TOLERANCE = 1e-5
+# The size of its basis. More vectors need fewer but more expensive restarts.
 LANCZOS_VECTORS = 60
 
 # If one round reduces the disagreement by this factor, the average is exact up to rounding errors.
@@ -77,7 +76,7 @@ def mixing_row(
 ) -> tuple[float, dict[Peer, float]]:
     """Return this peer's own weight, and the weights of the peers whose models arrived.
 
-    - `rule`: "metropolis", "uniform" or "push".
+    - `rule`: "metropolis", "uniform" or "push"; see the three functions below.
     - `own_degree`, `degrees`: the number of partners of this peer, and of each sender.
     - `stated_weights`: the weights that the graph itself states. The rule computes the others.
 
@@ -144,20 +143,19 @@ def spectral_gap(matrix: Matrix) -> float:
 
 
 def period_gap(matrices: Sequence[Matrix]) -> float:
-    """1 − ‖W_T ⋯ W₂ W₁ − J/n‖₂^(1/T) for the T rounds of a period, in order: the gap of an average
-    round. 1.0 if a period ends with the exact average.
+    """Compute the gap of an average round, for the matrices W₁ … W_T of a period:
+    1 − ‖W_T ⋯ W₁ − J/n‖₂^(1/T). It is 1.0 if the period ends with the exact average.
 
-    Over a long period, the product may become tiny although the average is not exact. So it is
-    rescaled after every round, and counts as exact only if a single round shrinks it to rounding
-    errors.
+    Over a long period, that norm may become tiny although the average is not exact. So the average
+    counts as exact only if a single round shrinks the norm to rounding errors.
     """
     import numpy as np
 
     if not matrices or len(matrices[0]) < 2:
         return 1.0
     n = len(matrices[0])
-    # `disagreement` starts as I − J/n, and after t rounds is W_t ⋯ W₁ − J/n, divided by a scale.
-    # `log_scale` is the logarithm of that scale, which could underflow as a plain number.
+    # After t rounds, `disagreement` is W_t ⋯ W₁ − J/n, scaled to the norm 1 so that it cannot
+    # underflow. `log_scale` is the logarithm of the factor by which it was divided.
     disagreement = np.eye(n) - 1.0 / n
     log_scale = 0.0
     # If all columns sum to 1, mixing keeps the mean, so any mean in `disagreement` is a rounding
@@ -188,7 +186,7 @@ def estimated_gap(graph: nx.Graph, rule: Rule = "metropolis") -> float:
     from scipy.sparse.linalg import LinearOperator, eigsh
 
     n = len(graph)
-    entries = np.array([*_entries(graph, rule)]).reshape(-1, 3)
+    entries = np.array([*_entries(graph, rule)]).reshape(-1, 3)  # [entries, (row, column, weight)]
     sparse = csr_array((entries[:, 2], entries[:, :2].T.astype(int)), shape=(n, n))
     if abs(sparse - sparse.T).max() > 1e-12:
         raise ValueError("the mixing matrix is not symmetric; use spectral_gap on the dense one")
@@ -234,7 +232,7 @@ def _gap(graph: nx.Graph, rule: Rule) -> float | None:
 
 
 def degrees(graph: nx.Graph) -> tuple[dict[Any, int], dict[Any, int]]:
-    """(in-degrees, out-degrees) by node; both are the degrees of an undirected graph."""
+    """(in-degrees, out-degrees) by peer. In an undirected graph, the two are equal."""
     if graph.is_directed():
         return dict(graph.in_degree), dict(graph.out_degree)
     return dict(graph.degree), dict(graph.degree)
