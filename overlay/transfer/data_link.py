@@ -1,26 +1,24 @@
 """Runs the fetches and uploads of one data link. Both ends may fetch and upload at the same time.
 
-The receiver sends a Want, and gets an Offer and the Chunks. It compares the Offer with its own
-layout before it allocates memory, and ends a transfer that it does not want with Finish. A Want may
-be sent `ahead`, before its blob exists; the blob is then sent as soon as it exists. After a lost
-link, a transfer continues where it was interrupted if the blob has the same digest.
-
-A usual transfer, with TLS:
+The *receiver* wants a blob, and the *sender* has it. A usual transfer, with TLS:
 
     receiver: Want  ->
                     <-  sender: Offer, Chunk, Chunk, …
 
-On a link without TLS, the receiver sends Again for each chunk with a wrong CRC, and the complete
-blob must have the offered digest. Before protocol version AT_ONCE_SINCE, the sender waits for an
-Accept before it sends the chunks. In these two cases, the receiver ends every transfer with Finish.
+The receiver checks the Offer before it allocates memory, and sends Finish to end a transfer early.
+A Want may be sent `ahead`, before its blob exists. After a lost link, a transfer continues where it
+was interrupted if the blob has the same digest.
+
+In two cases the sender keeps each upload open until the receiver's Finish:
+- without TLS, the receiver sends Again for each chunk with a wrong CRC, and checks the digest;
+- before protocol version AT_ONCE_SINCE, the sender waits for an Accept before it sends the chunks.
 
 Rules kept here:
 - the task that reads never sends, so two busy ends cannot block each other;
-- each direction has at most MAX_REQUESTS transfers, and MAX_AHEAD more that were requested ahead.
-  An upload repeats at most MAX_RETRIES chunks;
+- each direction has at most MAX_REQUESTS transfers, and MAX_AHEAD more that were requested ahead;
 - a *stray* message belongs to no transfer, because it may arrive after its transfer has ended.
   Stray messages and Wants have a rate limit;
-- a transfer without progress for STALLED_S ends;
+- a transfer ends after STALLED_S without progress, or after too many damaged chunks;
 - chunks are sent one after the other, and TCP's backpressure is the flow control.
 """
 
@@ -122,12 +120,14 @@ class DataLink:
         """`provider` supplies the blobs that the other end requests.
 
         `count(kind)` counts a Want or a STRAY message, and returns a description of the exceeded
-        rate limit, or ''. `has_checksums` is true on a link without TLS. `version` is the link's
-        protocol version.
+        rate limit, or ''. The link writes its measured `speeds` into that object. `allocate` gives
+        the memory for a fetched blob. `has_checksums` is true on a link without TLS. `version` is
+        the link's protocol version.
         """
         self._has_checksums = has_checksums
         self._protocol_version = version
         self._socket = socket
+        # With these callbacks, the socket receives chunks directly into their blob's memory.
         socket.place = self._place
         socket.placed = self._placed
         self._provider = provider
@@ -135,7 +135,7 @@ class DataLink:
         self._speeds = speeds or Speeds()
         self._allocate = allocate
         self._cancel_scope = trio.CancelScope()
-        self._sender = Sender(socket)
+        self._sender = Sender(socket)  # queues all outgoing messages, also those of fetches
         self._fetches: dict[int, Fetch] = {}  # by this end's number of the request
         # The fetch and the chunk whose data the socket is receiving now; None between chunks.
         self._receiving: tuple[Fetch, Chunk] | None = None
@@ -235,7 +235,7 @@ class DataLink:
         self._send(want)
         fetch = self._fetches[want.request] = Fetch(want, check, progress, self._send, interrupted)
         try:
-            with fetch.stalls:
+            with fetch.stalls:  # a cancel scope that expires if the transfer stalls
                 await fetch.ended.wait()
             offer, data = fetch.result(self._protocol_error)
         except BaseException:
@@ -245,8 +245,9 @@ class DataLink:
             raise
         finally:
             del self._fetches[want.request]
-            fetch.failure = None  # its traceback refers to this frame, and so to the memory
-        # In these cases the sender keeps the upload open for an Again or an Accept, so release it.
+            # Break a reference cycle through the traceback, which would keep the blob's memory.
+            fetch.failure = None
+        # In these two cases, the sender waits for a Finish.
         if self._has_checksums or not at_once:
             self._send(Finish(want.request))
         if self._has_checksums and await _digest(data) != offer.digest:
@@ -257,9 +258,8 @@ class DataLink:
         self._sender.send(DATA.encode(message, self._protocol_version))
 
     def _deliver_to_fetch(self, message: Offer | Decline | Chunk) -> None:
-        """Pass a message to its fetch. The first message is the answer, an Offer or a Decline.
-        Chunks come here only if the socket has not received them directly into the blob's memory
-        (`_place`).
+        """Pass a message to its fetch. The first message is the answer: an Offer or a Decline.
+        Chunks come here only if `_place` has not taken them.
         """
         fetch = self._fetches.get(message.request)
         if fetch is None or fetch.failure is not None:
@@ -368,8 +368,7 @@ class DataLink:
             self._end_upload(upload)
         else:
             upload.on_message(message)
-            # `on_message` cancels the upload if the receiver asks again for a chunk that it cannot
-            # have received.
+            # `on_message` cancels the upload if an Again names a chunk that does not exist.
             if upload.scope.cancel_called:
                 self._end_upload(upload)
             elif upload.has_messages:

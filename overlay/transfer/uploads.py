@@ -24,11 +24,11 @@ from overlay.wire.messages import CHUNK_BYTES, DATA, Accept, Again, Decline, Off
 
 # How many damaged chunks a transfer may request again before it fails.
 MAX_RETRIES = 5
-# A transfer without progress for this long ends. Even on a connection of 0.6 Mbit/s with the
-# maximum number of transfers, each transfer receives a chunk within this time.
+# A transfer without progress for this long ends. Even if eight transfers share 1.2 Mbit/s, each
+# receives a chunk within this time.
 STALLED_S = 30.0
-# A link that accepts no bytes for this long ends. At 8 KB/s, as through a busy relay, the kernels'
-# full buffers have blocked a working connection for 48 s. A long limit does no harm, because the
+# A link that accepts no bytes for this long ends. A working link of 8 KB/s, as through a busy
+# relay, has blocked for 48 s while its buffers were full. A long limit does no harm, because the
 # connection itself notices when the other side is gone.
 BLOCKED_S = 180.0
 
@@ -37,13 +37,16 @@ NO_DATA = memoryview(b"")
 
 @dataclass(slots=True, eq=False)
 class Upload:
-    """The answer to one Want. Cancelling `scope` ends the upload."""
+    """The answer to one Want: a Decline, or an Offer and the blob's chunks.
+
+    The chunks follow the Offer at once if the Want says `at_once`, and otherwise after the
+    receiver's Accept. With `has_checksums`, the receiver sends an Again for each damaged chunk.
+    """
 
     want: Want
     has_checksums: bool
-    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    # Whether the upload waits for the receiver's Finish after its last chunk, because an Accept or
-    # an Again may still come.
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)  # cancel it to end the upload
+    # Whether the upload waits for the receiver's Finish, because an Accept or an Again may come.
     stays: bool = False
     began_s: float = 0.0  # when the chunks were allowed to start, on Trio's clock
     sent_bytes: int = 0  # the bytes of the blob that were handed to the socket
@@ -52,7 +55,7 @@ class Upload:
     _data: memoryview = NO_DATA  # the blob
     # Where in the blob each chunk begins that remains to be sent.
     _offsets: deque[int] = field(default_factory=deque)
-    _is_accepted: bool = False  # whether the chunks may be sent: after an Accept, or `at_once`
+    _is_accepted: bool = False  # whether the chunks may be sent
     # How many chunks the receiver has requested again.
     _retries: int = 0
 
@@ -79,7 +82,7 @@ class Upload:
         self._is_answered = True
 
     def offer(self, offer: Offer, data: memoryview) -> None:
-        """Answer with a blob. Its chunks follow at once, or after the receiver's Accept."""
+        """Answer with a blob."""
         want = self.want
         self._answer = offer
         self._data = data
@@ -103,7 +106,7 @@ class Upload:
             self.scope.cancel()  # the receiver cannot have received such a chunk
 
     def take(self) -> Message:
-        """Remove and return the next message to send. May run in a thread."""
+        """Remove and return the next message, as its header and its data. May run in a thread."""
         if (answer := self._answer) is not None:
             self._answer = None
             return DATA.encode(answer), NO_DATA
@@ -134,15 +137,15 @@ class Sender:
         self._has_work = trio.Event()
 
     def send(self, message: bytes) -> None:
-        """Send a message of a fetch."""
+        """Queue an encoded message of one of this end's fetches, such as a Want."""
         self._fetch_messages.append(message)
         self.wake()
 
     def add(self, upload: Upload) -> None:
         """Keep an upload in the rotation until it has sent all its messages."""
         if upload.stays:
-            # `data_link` gives such an upload a deadline whenever it has sent everything. Lift that
-            # deadline: an upload that waits behind others has not stalled.
+            # `data_link` has set a deadline for the receiver's next message. Lift it, because the
+            # upload now waits only for its place in the rotation.
             upload.scope.deadline = math.inf
         self._rotation[upload] = None
         self.wake()
@@ -160,7 +163,7 @@ class Sender:
         ConnectionLost. `on_sent` is called when an upload has no more messages."""
         while True:
             await self._has_work.wait()
-            is_written = False
+            is_written = False  # so write at least once, and go on until nothing is half sent
             while (
                 self._fetch_messages or self._rotation or not is_written or self._socket.is_pinged
             ):

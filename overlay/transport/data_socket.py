@@ -1,17 +1,17 @@
 """A fast websocket for data links, whose threads send from memory and receive into memory.
 
+trio-websocket makes the connection and then hands it over (`WebSocket.release`), because it would
+pass every byte through the event loop several times. This module parses and builds the frames
+itself. Small messages move in the event loop, and large ones in threads.
+
 To *place* a message is to receive it into memory that the caller has named, instead of returning it
 as bytes.
-
-trio-websocket makes the connection and then hands it over (`WebSocket.release`). We do not use that
-library further, because it passes every byte through the event loop several times. Links without
-TLS are slower than links with TLS, because they need websocket masks and checksums.
 
 Rules kept here:
 - each message is one frame; fragments are refused (RFC 6455, section 5.4). Pings are answered;
 - frames are sent one after the other, each completely, even if the task that sent one is cancelled;
 - a thread works only while the connection moves data without a pause, and at most BURST_S. On a
-  slow connection Trio waits, so no thread is ever blocked and none has to be interrupted;
+  slow connection, a Trio task waits instead. So no thread ever has to be interrupted;
 - the data links of a peer share its threads and its bandwidth (`Resources`);
 - the task that reads never waits for the one that sends, so two busy ends cannot block each other;
 - times come from `perf_counter`, because `monotonic` ticks only every 16 ms on Windows.
@@ -33,12 +33,12 @@ from overlay.transport.resources import Resources
 from overlay.transport.websocket import ConnectionLost
 from overlay.wire.codec import WireError
 
-# The event loop reads this much at once before a thread takes over. It takes half a millisecond,
-# which is twice the cost of switching to a thread.
+# The event loop reads this much before a thread takes over. That takes half a millisecond, which is
+# twice the cost of switching to a thread.
 INLINE_BYTES = 512 * 1024
-# Yielding to the scheduler for every small message is slow. So `receive` returns a burst of up to
-# MESSAGES_A_BURST waiting messages before it lets other tasks run. The burst also ends after
-# MAX_RECEIVING_S, because TLS records without data can make each message slow to read.
+# Yielding to the scheduler for every small message is slow. So `receive` lets other tasks run only
+# after this many messages, or after this time. The time is a limit too, because the other side can
+# make each message slow to read, by sending TLS records without data.
 MESSAGES_A_BURST = 8
 MAX_RECEIVING_S = 0.002
 # Small messages are joined up to this size, so that they share a TLS record and a system call.
@@ -46,7 +46,7 @@ JOINED_BYTES = 16 * 1024
 # The longest time of one call of `_read` or `_write`.
 BURST_S = 0.05
 # How long a thread waits for the connection to become ready, before the event loop waits instead.
-# In the event loop, `_read` and `_write` get a `patience_s` of 0.
+# `_read` and `_write` get this as `patience_s` in a thread, and 0 in the event loop.
 PATIENCE_S = 0.005
 # `place` gets this many first bytes of a message to decide where the rest belongs. It is a multiple
 # of 4, the length of a websocket mask, so that the rest can be unmasked separately.
@@ -80,14 +80,14 @@ class State(Enum):
     WAITING = auto()  # the connection is not ready
     LIMITED = auto()  # the bandwidth limit that the peer's owner has set is reached
     BUSY = auto()  # there is more to do
-    DONE = auto()
+    DONE = auto()  # a message is ready to return, or all messages are sent
 
 
 class DataSocket:
     """One end of a data link's websocket.
 
-    The caller may set the callbacks `place` and `placed`, to receive large messages into its own
-    memory. By default, every message is returned as bytes.
+    To place messages, the caller sets the callbacks `place` and `placed`. `is_secured` says whether
+    the stream has TLS.
     """
 
     def __init__(
@@ -99,6 +99,8 @@ class DataSocket:
         is_secured: bool,
         max_message_bytes: int,
     ) -> None:
+        # Reads and writes without blocking. Threads can use it only if it `has_socket`, which a
+        # stream in a test may not.
         self._end = end_of(stream)
         self._resources = resources
         self._must_mask = is_client  # RFC 6455 requires a client to mask its frames
@@ -106,7 +108,7 @@ class DataSocket:
         self._max_message_bytes = max_message_bytes
         self.place: Place = _place_nothing
         self.placed: Callable[[], None] = _do_nothing
-        """Called after each message for whose rest `place` returned memory, in the same thread."""
+        """Called when the memory from `place` is filled, in the thread that has filled it."""
         self._frames = self._read_frames()
         self._read_target = next(self._frames)  # where the next received bytes belong
         # Complete messages that were not placed, and that `receive` has not returned yet.
@@ -271,6 +273,7 @@ class DataSocket:
         self._must_wake_caller = True
 
     def _on_control(self, opcode: int, payload: bytearray) -> None:
+        """Handle a close, ping or pong frame."""
         self._idle_frames += 1
         if opcode == CLOSE:
             # The payload of a close frame is a status code of two bytes, followed by the reason.
@@ -290,8 +293,7 @@ class DataSocket:
             pass
 
     async def send_some(self, messages: Iterator[Message], *, in_thread: bool = True) -> bool:
-        """Send messages for a short time. If the connection is full, wait until it accepts bytes
-        again.
+        """Send messages for at most BURST_S. If the connection is full, wait until it has room.
 
         Returns whether all messages are sent. The next call finishes a message that this one has
         begun. Raises ConnectionLost.

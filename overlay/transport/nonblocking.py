@@ -3,10 +3,10 @@
 Rules kept here:
 - `read_into` and `write` return at once. A task then awaits `readable` or `writable`; a thread
   waits with `wait_readable` or `wait_writable`, for a bounded time;
-- one task or thread reads and another one writes; with one for both, heartbeats would be late. They
-  share the TLS state under a lock, which each holds for at most RECEIVE_BYTES of data;
-- OpenSSL reads from a buffer and never from the socket (`tls_stream` says why). Python 3.11 has no
-  kernel TLS;
+- one task or thread reads while another one writes. They share the TLS state under a lock, which
+  each holds for at most RECEIVE_BYTES of data;
+- OpenSSL reads from a buffer, because a read from the socket would not return during a flood of
+  TLS *key updates*, which carry no data (RFC 8446, section 4.6.3);
 - on Linux, a task that waits for data notices a dead connection after LOST_S. A data link has no
   heartbeats, and TCP itself gives up only after about 15 minutes. The option TCP_USER_TIMEOUT (RFC
   5482) is no help: it also ends a live connection whose receiver pauses to limit its bandwidth.
@@ -26,8 +26,7 @@ from overlay.transport.internals import record_reader
 from overlay.transport.tls_stream import RECORD_BYTES, TlsStream
 
 # How many bytes a thread, and how many the event loop, takes from the socket at once. More is
-# faster. But the other side could send only key updates (RFC 8446, section 4.6.3): 64 KiB hold
-# 3,000 of them, for which OpenSSL occupies the event loop for about 30 ms.
+# faster. But 64 KiB can hold 3,000 key updates, which block the event loop for about 30 ms.
 RECEIVE_BYTES = 256 * 1024
 INLINE_RECEIVE_BYTES = 64 * 1024
 # The limit for encrypted data that waits to be sent. It must hold what the writer encrypts at once,
@@ -47,7 +46,7 @@ class End(Protocol):
     """One end of a connection. Its methods raise OSError (also ssl.SSLError) if it is broken."""
 
     has_socket: bool
-    """Whether threads can use it."""
+    """Whether a real socket is below it. Only then can threads use it."""
 
     def read_into(self, memory: memoryview, *, in_thread: bool = False) -> int | None:
         """Read up to len(memory) bytes. None if there is nothing to read, 0 at the end."""
@@ -119,6 +118,7 @@ class SocketEnd:
         return sockets.wait_until_ready(self._socket, seconds, to_write=True)
 
     async def readable(self) -> None:
+        """Wait for data. Raises TimeoutError if the connection is lost."""
         silent_s = 0.0
         while silent_s < LOST_S:
             with trio.move_on_after(LOOK_S):
@@ -141,6 +141,7 @@ class SocketEnd:
         if state is None:
             return False
         ignores_probes = state.unanswered_probes >= MAX_UNANSWERED_PROBES
+        # Both are ages, so the smaller one is the later event.
         has_sent_since_answer = state.since_sent_s < state.since_answer_s
         return (ignores_probes or has_sent_since_answer) and state.since_answer_s >= LOOK_S
 
@@ -151,13 +152,16 @@ class SocketEnd:
 
 
 class TlsEnd:
-    """A TLS connection after its handshake."""
+    """A TLS connection after its handshake, on top of another end.
+
+    Received bytes go from that end through `_received` and `_incoming` into OpenSSL. Bytes to send
+    go from OpenSSL through `_outgoing` and `_unsent` to that end.
+    """
 
     def __init__(self, stream: TlsStream, inner: End) -> None:
         self.has_socket = inner.has_socket
         self._inner = inner
         self._tls = stream.tls
-        # OpenSSL's memory buffers, both with encrypted bytes: from the socket, and for the socket.
         self._incoming = stream.incoming
         self._outgoing = stream.outgoing
         self._lock = threading.Lock()
@@ -166,8 +170,7 @@ class TlsEnd:
         # Whether OpenSSL has used up its input. Reading again before new input would only cost an
         # exception.
         self._is_drained = False
-        self._received = memoryview(bytearray(RECEIVE_BYTES))  # the buffer for reading the socket
-        # Bytes that were taken from `_outgoing`, and that the socket has not accepted yet.
+        self._received = memoryview(bytearray(RECEIVE_BYTES))
         self._unsent = memoryview(b"")
 
     def read_into(self, memory: memoryview, *, in_thread: bool = False) -> int | None:
@@ -236,8 +239,8 @@ class TlsEnd:
         return count
 
     def _flush(self, min_bytes: int) -> bool:
-        """Send the encrypted data if at least `min_bytes` are waiting. A smaller rest is sent
-        later, together with the next TLS record. Returns whether the connection accepts more.
+        """Send the encrypted data if at least `min_bytes` are waiting. Less is kept, to share a
+        system call with the next TLS record. Returns False if the connection is full.
         """
         while True:
             while self._unsent:
@@ -296,7 +299,7 @@ class StreamEnd:
             self._unsent = bytearray()
             try:
                 await self._stream.send_all(data)
-            except trio.Cancelled:  # part of it may be sent
+            except trio.Cancelled:  # an unknown part is sent, so the stream is unusable
                 await trio.aclose_forcefully(self._stream)
                 raise
 

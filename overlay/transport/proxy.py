@@ -6,8 +6,8 @@ addresses, and ranges such as 10.0.0.0/8. The proxy only passes on bytes (CONNEC
 
 Rules kept here:
 - an error has the proxy's answer and a remedy, but never the password;
-- a few wrong passwords lock the user's account. So only one connection at a time sends a password
-  that is not proven yet, and a refused password is not sent again for REFUSED_S.
+- a few wrong passwords lock the user's account. So only one connection at a time sends the password
+  until the proxy accepts it, and a refused password is not sent again for REFUSED_S.
 """
 
 from __future__ import annotations
@@ -38,9 +38,10 @@ MAX_ANSWER_BYTES = 16 * 1024
 DIRECT_S = 1.0
 # Longer than the half hour for which login systems usually count wrong passwords.
 REFUSED_S = 3600.0
-FIRST_ANSWER_S = 5.0  # a proxy that takes longer has accepted the password, and is connecting
+# A proxy refuses a password within this time. If it takes longer, it is connecting to the target.
+FIRST_ANSWER_S = 5.0
 PORTS = {"http": 80, "https": 443}  # the default port for each scheme of a proxy's URL
-# The texts below are remedies. REMEDIES is by HTTP status code.
+# The remedies for a malformed URL, a TLS error, an HTTP status, and a lack of Basic authentication.
 FORM = "set HTTPS_PROXY=http://USER:PASSWORD@HOST:PORT, with special characters as in URLs"
 NO_TLS = "write http:// if it has no TLS, or name its certificate authority in SSL_CERT_FILE"
 REMEDIES = {
@@ -106,7 +107,7 @@ class _ProxyState:
     # True once the proxy has answered without asking for authentication, or has taken longer than
     # FIRST_ANSWER_S.
     accepts_password: bool = False
-    # Held during a request with an unproven password, so that others wait for its answer.
+    # Held during a request while `accepts_password` is false, so that others wait for its answer.
     password_lock: trio.Lock = field(default_factory=trio.Lock)
     # Each (host, port) whose last connection went through the proxy.
     proxied_targets: set[tuple[str, int]] = field(default_factory=set)
@@ -212,7 +213,7 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
             # password.
             with trio.CancelScope(relative_deadline=FIRST_ANSWER_S, shield=True):
                 return await _tunnel(url, host, port)
-            # The time is over. A refusal would have come sooner, so ask again without the lock.
+            # FIRST_ANSWER_S has passed without a refusal. Ask again, without the lock or a limit.
             state.accepts_password = True
     return await _tunnel(url, host, port)
 

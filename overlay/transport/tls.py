@@ -3,8 +3,8 @@
 Rules kept here:
 - both ends verify the other's certificate against the network's authority. The caller of `connect`
   compares peer ids, which are derived from the certificates' keys, instead of host names;
-- a client that dials a host name sends it in its greeting (SNI), so that a load balancer can choose
-  the server by it. The server ignores it. A connection through another member has no name;
+- a client that dials a host name sends it (SNI), so that a load balancer can choose the server by
+  it. The server ignores it. A connection through a relay has no name;
 - a client may connect without a certificate: it then has no peer id, and can only apply for a
   certificate (`overlay.enrolment`). An expired certificate, or one of another authority, ends the
   connection;
@@ -34,7 +34,8 @@ from overlay.transport.websocket import (
 
 # How long the server waits until a refused client has read the TLS alert.
 ALERT_S = 1.0
-# Endings of error messages for the dialling side, which name the likely cause.
+# Hints for the dialling side's errors: after a timeout, and after a certificate or a TLS version
+# that no member would use.
 SILENT = ", although the connection has opened: the line may drop large packets (lower its MTU)"
 INTERCEPTED = (
     "; if a proxy or firewall opens TLS on the way, ask its administrator to exempt this address"
@@ -57,7 +58,7 @@ def contexts(key_file: Path, chain_file: Path, authority: bytes) -> Contexts:
         context.load_cert_chain(chain_file, key_file)
     pair.server.verify_mode = ssl.CERT_OPTIONAL  # for enrolment
     pair.client.verify_mode = ssl.CERT_REQUIRED
-    pair.server.num_tickets = 0
+    pair.server.num_tickets = 0  # without TLS session tickets, no session is resumed
     return pair
 
 
@@ -72,7 +73,9 @@ def anonymous_context(authority: bytes | None) -> ssl.SSLContext:
 
 
 class Tls:
-    """Opens and accepts TLS connections for a peer with a certificate; see `websocket.Network`."""
+    """Opens and accepts TLS connections for a peer with a certificate. It implements
+    `websocket.Network`, whose results are streams with the other end's verified id.
+    """
 
     secured = True
 
@@ -88,7 +91,8 @@ class Tls:
         return (await self._tcp.connect(address)).stream
 
     async def secure(self, stream: trio.abc.Stream, name: str | None = None) -> PeerStream:
-        self._tcp.prepare(stream)
+        """Start TLS as the client. Raises HandshakeFailed."""
+        self._tcp.prepare(stream)  # tunes TCP for large transfers
         connected = await tls_handshake(stream, self.contexts.client, server_side=False, name=name)
         if not connected.peer_id:
             await trio.aclose_forcefully(connected.stream)
@@ -96,6 +100,7 @@ class Tls:
         return connected
 
     async def accept(self, stream: trio.abc.Stream) -> PeerStream:
+        """Start TLS as the server. Raises HandshakeFailed."""
         self._tcp.prepare(stream)
         return await tls_handshake(stream, self.contexts.server, server_side=True)
 
@@ -121,6 +126,7 @@ async def tls_handshake(
         return PeerStream(secure, peer_id, certificate or b"")
     except BaseException as error:
         try:
+            # `alert_of` explains a TLS error in words, and returns '' for any other error.
             if server_side and alert_of(error):
                 await _let_it_read_the_alert(stream)
         finally:
@@ -143,7 +149,8 @@ async def tls_handshake(
 
 
 async def leave_tls(socket: WebSocket) -> trio.abc.Stream:
-    """Stop reading a websocket, and return the plain connection below its TLS layer.
+    """Stop reading a websocket, and return the plain connection below its TLS layer. A relayed
+    connection does this, so that its two ends can start their own TLS.
 
     The other side must be waiting, because bytes that it sends now are lost. This side can still
     send a last message on the websocket.

@@ -21,11 +21,12 @@ import trio
 RECORD_BYTES = 16 * 1024  # the longest TLS record (RFC 8446, section 5.1)
 BUFFER_BYTES = 64 * 1024  # received or encrypted at once
 
-# OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED.
+# Explanations of OpenSSL's codes X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED.
 OUTDATED = {
     9: "that peer's certificate is not valid yet: is this machine's clock behind?",
     10: "that peer's certificate has expired (or this machine's clock is ahead)",
 }
+# Explanations by `ssl.SSLError.reason`. An *alert* is the other end's report of a TLS error.
 _ALERTS = {
     "TLSV1_ALERT_UNKNOWN_CA": "that peer belongs to another network than this peer",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": (
@@ -50,6 +51,7 @@ class TlsStream(trio.abc.Stream):
     ) -> None:
         """`host` is the server name that a client sends (SNI); `context` may also check it."""
         self.inner = inner
+        # Encrypted bytes from `inner` for OpenSSL (`tls`), and from OpenSSL for `inner`.
         self.incoming = ssl.MemoryBIO()
         self.outgoing = ssl.MemoryBIO()
         self.tls = context.wrap_bio(
@@ -88,7 +90,7 @@ class TlsStream(trio.abc.Stream):
         while self._error is None:
             data = self._read(max_bytes or RECORD_BYTES)
             if data or self._has_ended:
-                if not has_waited:
+                if not has_waited:  # every call must let other tasks run, without losing `data`
                     await trio.lowlevel.cancel_shielded_checkpoint()
                 return data
             if self._error is None:
@@ -104,7 +106,7 @@ class TlsStream(trio.abc.Stream):
         try:
             for _ in range(max(1, max_bytes // RECORD_BYTES)):
                 if not (self.incoming.pending or self.tls.pending() or self.incoming.eof):
-                    break  # OpenSSL would raise an exception, which costs more than a record
+                    break  # no input; OpenSSL would say so by an exception, which is slow
                 if not (part := self.tls.read(min(max_bytes, RECORD_BYTES))):
                     self._has_ended = True  # by a goodbye (close_notify)
                     break
@@ -119,9 +121,10 @@ class TlsStream(trio.abc.Stream):
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Send everything. Raises trio.BrokenResourceError."""
+        # Save the lock's checkpoint if the inner stream's `send_all` will have one anyway.
         if data and not self._sending.locked():
             await trio.lowlevel.checkpoint_if_cancelled()
-            self._sending.acquire_nowait()  # no checkpoint needed: the inner stream's send has one
+            self._sending.acquire_nowait()
         else:
             await self._sending.acquire()
         try:
@@ -143,11 +146,13 @@ class TlsStream(trio.abc.Stream):
         await self.inner.aclose()
 
     async def _flush(self) -> None:
+        """Send what OpenSSL has written."""
         async with self._sending:
             if self.outgoing.pending:
                 await self.inner.send_all(self.outgoing.read())
 
     async def _fill(self) -> None:
+        """Wait for more encrypted bytes, and give them to OpenSSL."""
         if data := await self.inner.receive_some(BUFFER_BYTES):
             self.incoming.write(data)
         else:

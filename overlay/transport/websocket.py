@@ -1,14 +1,14 @@
 """Opens the connections between peers: plain TCP connections, and websockets over any Trio stream.
 
-The websockets come from the library trio-websocket. This module adds time limits, size limits and
-uniform errors. The module `tls` adds encryption and certificates.
+`Tcp` opens streams, and the module `tls` adds encryption. `open_client` and `open_server` run
+trio-websocket on a stream, and add time limits, size limits and uniform errors.
 
 Rules kept here:
 - a connection is open inside an `async with`; leaving the block always closes the socket;
 - every handshake has a deadline and fails at once when the stream ends (trio-websocket alone would
   wait forever if the stream ends during a handshake);
 - faults of the other side raise HandshakeFailed or ConnectionLost, nothing else;
-- the caller must call `receive` continuously: while the queue is full, pings are not answered.
+- the caller must keep calling `receive`, or unread messages hold up the pings.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from overlay.wire.messages import SUBPROTOCOL
 
 # trio-websocket reads 4 KiB at a time by default, which is several times slower.
 RECEIVE_BUFFER_BYTES = 256 * 1024
-MESSAGE_QUEUE = 16
+MESSAGE_QUEUE = 16  # how many received messages may wait for `receive`
 HANDSHAKE_S = 5.0
 # TCP keep-alive: the idle time before the first probe, the interval of probes, and their number.
 QUIET_S = 10
@@ -127,7 +127,7 @@ class Tcp:
             stream = await open_stream(host, port)
         except OSError as error:
             raise _dial_error(address, error) from None
-        if (below := socket_below(stream)) is not None:
+        if (below := socket_below(stream)) is not None:  # the stream may be TLS to a proxy
             _keep_alive(below)
         return await self.secure(stream)
 
@@ -138,9 +138,7 @@ class Tcp:
     accept = secure  # without TLS, neither side has a handshake to do
 
     def prepare(self, stream: trio.abc.Stream) -> None:
-        """Tune a connection for sending models. This is done for every connection: dialled,
-        accepted, relayed by another member, or opened by hole punching.
-        """
+        """Ask for BBR if it helps. Call this for every connection, however it was opened."""
         if self._asks_for_bbr:
             keep_window(stream)
 
@@ -158,7 +156,7 @@ class Tcp:
         if host == "*":
             with suppress(OSError):  # a machine without IPv6
                 listeners += await open_listeners("::", actual_port)
-        if not is_loopback(host):
+        if not is_loopback(host):  # use smaller packets, because VPNs may drop full-sized ones
             for listener in listeners:
                 limit_segments(listener.socket)
 
@@ -230,8 +228,8 @@ class WebSocket:
         return message
 
     async def release(self) -> trio.abc.Stream:
-        """Stop receiving, and return the stream below the websocket. The other side must be waiting
-        for an answer, because bytes that it sends meanwhile are lost.
+        """Stop receiving, and return the stream below, for a data link or a relay to take over. The
+        other side must be waiting for an answer, because bytes that it sends meanwhile are lost.
         """
         return await self._stream.release()
 
@@ -352,8 +350,8 @@ class WatchedStream(trio.abc.Stream):
         # more messages, and one read of the socket.
         self._max_pending_bytes = (MESSAGE_QUEUE + 2) * max_message_bytes + RECEIVE_BUFFER_BYTES
         self._bytes_at_last_message = 0
-        self._frames = FrameCount()
-        self.handshake_scope: trio.CancelScope | None = None
+        self._frames = FrameCount()  # limits the frames that complete no message, such as pings
+        self.handshake_scope: trio.CancelScope | None = None  # set by `_handshake`
         # Whether the websocket handshake has succeeded.
         self.established = False
         # Why the stream has failed, in plain words; '' if unknown.
@@ -361,10 +359,11 @@ class WatchedStream(trio.abc.Stream):
         self.bytes_sent = 0
         self.bytes_received = 0
         self._reading = trio.CancelScope()  # around the current read, which `release` cancels
-        # See `WebSocket.keep_open`.
+        # Whether `inner` stays open after the websocket's `async with` block.
         self.is_kept = False
         self._is_released = False
-        self._has_stopped = trio.Event()  # set when the reader task has stopped after `release`
+        # Set when trio-websocket's reader task has stopped after `release`.
+        self._has_stopped = trio.Event()
 
     async def release(self) -> trio.abc.Stream:
         """Stop reading for good, and return the inner stream."""
@@ -393,7 +392,7 @@ class WatchedStream(trio.abc.Stream):
         with trio.CancelScope() as self._reading:
             if not self._is_released:
                 return await self._receive_some(max_bytes)
-        # After `release`, trio-websocket's reader task stays here, so that it reads nothing more.
+        # After `release`, the reader task stays here, so that it reads nothing more.
         self._has_stopped.set()
         await trio.sleep_forever()
         raise AssertionError

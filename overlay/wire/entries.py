@@ -21,8 +21,8 @@ MAX_NAME = 64
 MAX_INCARNATION = 2**53
 # One for each of a member's six observers.
 MAX_VOTES = 6
-# Observers that must agree before a member is suspected: one that got no answer, and one that was
-# asked to check (SWIM's direct and indirect probe).
+# How many observers must accuse a member before it is suspect: one that got no answer, and one that
+# has then checked (SWIM's direct and indirect probe).
 AGREEING = 2
 
 
@@ -45,10 +45,9 @@ class MemberEntry(Packed, frozen=True):
     - `addresses` are dialled in order. Each is `wss://host:port`, or `relay://MEMBER` for another
       member that passes connections on to this one.
     - `learner` says whether the member trains.
-    - `part` is the zero-based number of the data set's part that the member claims; −1 for none.
-    - `chain` is the certificate chain that proves its membership (see `certificates`).
-    - `signature` is the member's own signature over all other fields. `chain` and `signature` are
-      empty in a network without TLS.
+    - `part` says which part of a split data set the member claims, counted from 0; −1 for none.
+    - `chain` proves its membership, and `signature` is its own signature over all other fields.
+      Both are empty in a network without TLS.
     """
 
     peer_id: str
@@ -125,9 +124,8 @@ def check_word(author: str, incarnation: int, signature: bytes) -> None:
 class Fate(Packed, frozen=True):
     """The state of a member in `incarnation`; `state` is never alive.
 
-    For a suspicion or a death, `votes` are the signed accusations of the observers. For a member
-    that has left, they hold its own signature. Two fates with the same member, incarnation and
-    state are equal, whatever their votes.
+    For a member that has left, `votes` has a single vote: its own signed goodbye. Two fates with
+    the same member, incarnation and state are equal, whatever their votes.
     """
 
     peer_id: str
@@ -155,15 +153,15 @@ class Fate(Packed, frozen=True):
 
     @property
     def is_live(self) -> bool:
-        """Whether the member is only suspect, and so still in the neighbour graph."""
+        """Whether the member is only suspect, and so keeps its links."""
         return self.state is State.SUSPECT
 
     @property
     def can_be_told(self) -> bool:
         """Whether other members can verify this fate, so that it may be sent to them.
 
-        The state "left" needs the member's signature, which this peer loses when it restarts.
-        A revocation is sent as a message of its own.
+        The state "left" needs the member's goodbye, which this peer does not store over a restart.
+        The state "revoked" needs the revocation, which is a message of its own.
         """
         if self.state is State.LEFT:
             return bool(self.votes)

@@ -4,9 +4,8 @@ A control link carries the messages of `CONTROL`. Each has at most 64 KiB, so a 
 waits behind a large message. A data link carries the messages of `DATA`, which transfer blobs in
 chunks. The messages of `RELAY` are between a peer and a relay.
 
-In the messages of a data link, the *sender* is the peer that has the blob, and the *receiver* is
-the peer that wants it. A field with `since(n)` exists from protocol version n on. The fields
-`record` and `records` hold member entries.
+A field with `since(n)` exists from protocol version n on. The fields `record` and `records` hold
+member entries. A `Text` is a string of limited length.
 """
 
 from __future__ import annotations
@@ -38,8 +37,8 @@ MAX_CONTROL_BYTES = 64 * 1024
 # Larger chunks are a little faster, and delay the end of a cancelled transfer.
 CHUNK_BYTES = 512 * 1024
 MAX_DATA_BYTES = CHUNK_BYTES + 4096
-# Two member tables are compared in this many buckets, with one digest per bucket. 64 digests are
-# 0.6 KB. At 10,000 members, one difference causes the 160 entries of its bucket to be sent.
+# To compare two member tables, their members are divided by id into this many *buckets*, each with
+# a digest (0.6 KB together). At 10,000 members, one difference sends the 160 entries of its bucket.
 BUCKETS = 64
 # The upper limit of `age_s` and `hold_s` in a `Candidacy`.
 MAX_SAID_S = 3600.0
@@ -48,15 +47,15 @@ STRAY = "Stray"
 
 
 class Candidacy(Packed, frozen=True):
-    """What peers without a network exchange to agree on which of them founds one
-    (`machine.founding`).
+    """What peers without a network (*homeless* peers) exchange to agree on a founder. The lowest id
+    wins (`overlay.machine.founding`).
     """
 
     # The lowest peer id that the sender knows among these peers.
     lowest: str
     # Seconds since the peer with that id last announced it.
     age_s: float
-    # For how many more seconds no peer may found a network.
+    # How many more seconds all must wait, because a silent address may belong to a network.
     hold_s: float
 
     def __post_init__(self) -> None:
@@ -77,9 +76,9 @@ class Hello(Packed, frozen=True, tag="hello", forbid_unknown_fields=False):
     # The network's id; '' for a peer that has no network yet.
     network: str
     record: MemberEntry
-    # Changes with every start of the sender's process.
+    # Random bytes that change with every start of the sender's process.
     instance: bytes
-    # Identifies this pair of websockets; see DataHello.
+    # Identifies this control link, so that its data link can name it in a DataHello.
     link_id: bytes
     # The digest of the sender's member table.
     digest: int
@@ -118,8 +117,8 @@ class Refuse(Packed, frozen=True, tag="refuse", forbid_unknown_fields=False):
     """The accepting side refuses the link.
 
     `kind` is a fixed word for programs: network, version, duplicate, self, homeless, busy, expired
-    or revoked. `reason` is a text for people. A sender without a network adds its `candidacy`. If
-    the dialling peer was excluded from the network, it gets its `revocation`.
+    or revoked. `reason` is a text for people. A homeless sender adds its `candidacy`. A revoked
+    dialler gets its `revocation`.
     """
 
     kind: Text
@@ -187,8 +186,8 @@ class SyncRequest(Packed, frozen=True, tag="sync?"):
 
 
 class SyncPage(Packed, frozen=True, tag="sync"):
-    """The sender's entries in the buckets that differ. They may be old, so the receiver
-    first treats a death in them as a suspicion."""
+    """A part of the answer to a SyncRequest. Its fates may be old, so the receiver does not simply
+    copy a death, but weighs its votes."""
 
     records: tuple[MemberEntry, ...]
     fates: tuple[Fate, ...]
@@ -211,9 +210,9 @@ class Clock(Packed, frozen=True, tag="clock"):
 
 
 class Ring(Packed, frozen=True, tag="ring"):
-    """A relay tells a member that another member is calling it.
+    """A relay tells a member that another member has sent a Call for it, as a telephone rings.
 
-    The receiver should connect to the relay at RELAY_PATH and send this token in a Pick. With
+    The member should connect to the relay at RELAY_PATH and send this token in a Pick. With
     `punched`, the two members will then dial each other (hole punching) instead of talking through
     the relay.
     """
@@ -233,7 +232,8 @@ class Note(Packed, frozen=True, tag="note"):
     body: bytes
 
 
-# On a data link.
+# On a data link. Here, the *sender* is the peer that has the blob, and the *receiver* wants it.
+# A transfer is: Want, then Offer or Decline, perhaps Accept, the Chunks, and perhaps Finish.
 
 
 class DataHello(Packed, frozen=True, tag="hello"):
@@ -279,9 +279,9 @@ class Offer(Packed, frozen=True, tag="offer"):
     """Describes a requested blob. The receiver compares it with its own layout before it allocates
     memory.
 
-    `weight` is the sender's number of training examples. `digest` identifies the blob,
-    so that an interrupted transfer can be resumed. It is the BLAKE2b-128 of the whole blob, or a
-    random number on a TLS connection, which checks the data itself.
+    `weight` is the sender's number of training records. `digest` identifies the blob, so that an
+    interrupted transfer can be resumed. It is the blob's BLAKE2b-128. TLS checks the data itself,
+    so with TLS it is only a random number.
     """
 
     request: int
@@ -340,7 +340,8 @@ class Finish(Packed, frozen=True, tag="finish"):
     request: int
 
 
-# Between a peer and a relay.
+# Between a peer and a relay. The caller sends a Call, the relay sends a Ring to the target, and the
+# target answers with a Pick. The relay then sends Joined or Meet, or it refuses with Busy.
 
 
 class Call(Packed, frozen=True, tag="call"):
@@ -395,6 +396,7 @@ class Busy(Packed, frozen=True, tag="busy"):
     reason: Text
 
 
+# The messages about membership, which the overlay's machine handles.
 LinkMessage = Heartbeat | News | SyncRequest | SyncPage | Revoked
 ControlMessage = Hello | Welcome | Refuse | LinkMessage | Clock | Ring | Note
 DataMessage = Want | Offer | Decline | Accept | Chunk | Again | Finish

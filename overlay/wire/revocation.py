@@ -3,12 +3,12 @@
 Rules kept here:
 - the network's authority revokes any member. An issuer revokes the ordinary members that it has
   certified;
-- a member revokes itself when it changes its key, and names its successor. The new key signs that
-  too: otherwise a member could name others, who would be excluded with it;
+- a member revokes itself when it changes its key, and names its successor. If it names two, both
+  are excluded. So the new key must sign its *consent*, or a member could exclude any two others;
 - an issuer proves by the member's own signed entry that the member uses a certificate of that
   issuer. Otherwise the issuer could certify any member's key unasked, and then revoke that member;
-- a revocation ends when none of the member's certificates can be valid any more. A revocation that
-  ends earlier is rejected: a member could change its key, and later return under the old key.
+- a revocation must last until none of the member's certificates can be valid. Otherwise a member
+  could change its key, and later return under the old key.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES, id_of_key, is_id
 from overlay.identity.keys import KEY_BYTES, is_signed, public_bytes, sign
 from overlay.wire.entries import MemberEntry
 
-# How long before its issue a certificate begins.
+# A certificate is valid from this long before it was issued.
 BACKDATED_S = BACKDATED.total_seconds()
 # The purposes of the three signatures that are checked here. A purpose is signed together with the
 # data, so a signature cannot serve another one.
@@ -42,7 +42,8 @@ MAX_REASON = 200
 # Revocations end at multiples of this time. Otherwise a member could send an endless series of
 # revocations of itself, each ending a little later.
 PERIOD_S = 30 * 86400
-# Revocations of protocol version 6 name no end. No certificate is valid for longer than ten years.
+# The longest duration, a little over ten years. No certificate is valid for longer. Old revocations
+# (protocol version 6) name no end, and so last this long.
 LONGEST_S = 126 * PERIOD_S
 
 
@@ -52,7 +53,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     - `chain` is the certificate chain of the member that signed this; empty if the authority
       signed.
     - `subject` is the entry of the revoked member, which an issuer must add as proof.
-    - `ends_at` is 0 in a revocation of protocol version 6; see `end`.
+    - `ends_at` is 0 in an old revocation; see `end`.
     - `successor` is the id of the member's new key; '' unless the member changes its key.
     - `consent` is that new public key (32 bytes), followed by its signature.
     """
@@ -100,7 +101,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
         """The fields that the signature covers."""
         words = (self.peer_id, self.at, self.reason, list(self.chain))
         if not self.ends_at:
-            return (*words, [])  # as in protocol version 6
+            return (*words, [])  # what an old revocation has signed
         subject = list(self.subject.words) if self.subject else []
         return (*words, subject, self.ends_at, self.successor)
 
@@ -120,6 +121,7 @@ def end_of(at: float, *certified: Certified) -> int:
 
 
 def _whole_periods(unix_s: float) -> int:
+    """Round up to a multiple of PERIOD_S."""
     return math.ceil(unix_s / PERIOD_S) * PERIOD_S
 
 
@@ -130,10 +132,13 @@ def is_authorised(
     authority_key: bytes,
     network: str,
 ) -> bool:
-    """Return whether the revocation's author may revoke this member, and has signed it."""
+    """Return whether the revocation's author may revoke this member, and has signed it.
+
+    `authority_key` is the public key in the certificate `authority`. `network` is the network's id.
+    """
     if revocation.chain:
         try:
-            # The author's role when it signed counts, so that all peers decide alike.
+            # Verify the chain as of the signing time, so that peers decide alike at any later time.
             author = check_chain(revocation.chain, authority, float(revocation.at))
             if not _may_member_revoke(author, revocation, authority, network):
                 return False
