@@ -102,7 +102,7 @@ class Peer:
         if data is None:
             self._host.blobs.pop(key, None)
         elif isinstance(data, bytes):
-            self._host.blobs[key] = Blob(0, "", 0, data)
+            self._host.blobs[key] = Blob(version=0, layout="", weight=0, data=data)
         else:
             raise TypeError(f"a blob is bytes, not {type(data).__name__}")
 
@@ -118,7 +118,7 @@ class Peer:
         # pair cancels the first. So each request gets its own scope.
         scope = new_id()
         try:
-            _, data = await self._overlay.fetch(neighbour, scope, key, 0, check=check_size)
+            _, data = await self._overlay.fetch(neighbour, scope, key, version=0, check=check_size)
         except FetchFailed as error:
             raise ConnectionError(f"no {key!r} from {short(neighbour)}: {error}") from None
         return bytes(data)

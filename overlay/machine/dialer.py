@@ -212,13 +212,13 @@ class Dialler:
         """Schedule a dial for each newly missing neighbour, and return the dials that are due."""
         for peer in missing:
             if peer not in self._attempts:
-                first = self._dials_before(peer)
+                first = self._dials_first(peer)
                 wait = 0.0 if first else self._jitter(self._profile.courtesy_s)
                 self._attempts[peer] = _Attempt(now + wait, self._profile.redial_first_s)
         ready = [peer for peer in missing if now >= self._attempts[peer].at]
         return [dial for peer in ready if (dial := self._dial_member(peer, now)) is not None]
 
-    def _dials_before(self, peer: str) -> bool:
+    def _dials_first(self, peer: str) -> bool:
         """Whether this peer dials first. A peer counts as hidden if it announces relays."""
         me = self._table.me
         entry = self._table.get(peer)

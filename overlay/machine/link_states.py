@@ -89,8 +89,8 @@ class Links:
         relays: bool = False,
     ) -> None:
         """A link is ready; it may replace an older one."""
-        interval_s = self._profile.heartbeat_s
-        pulse = Pulse(now, interval_s, interval_s / 2)  # the first estimate, as in RFC 6298
+        interval_s = self._profile.heartbeat_s  # the first estimate of the gap
+        pulse = Pulse(last_heard_s=now, mean_gap_s=interval_s, deviation_s=interval_s / 2)
         link = LinkState(pulse, now, dialled, instance, way, relays)
         self._links[peer] = link
         self._schedule_check(link)

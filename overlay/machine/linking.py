@@ -66,11 +66,11 @@ class Linking:
         self._anti_entropy = tables
         self._profile = profile
         self._effects = effects
-        self._reconciled: frozenset[str] | None = None  # `sought` at the last `reconcile`
+        self._last_sought: frozenset[str] | None = None  # `sought` at the last `reconcile`
 
     def look_again(self) -> None:
         """Let the next `reconcile` compare the links, even if the neighbours are the same."""
-        self._reconciled = None
+        self._last_sought = None
 
     def on_link_up(self, event: LinkUp, now: float) -> None:
         """Tell each part of the machine of a new link, and send what the other peer must know."""
@@ -176,7 +176,7 @@ class Linking:
             self._detector.accuse(peer, refused=refused, now=now)
         # A member that is no neighbour on a ring has no reason to dial this peer, so do not wait.
         elif peer not in self._graph.watched:
-            others.hurry(peer, 0.0)
+            others.hurry(peer, wait_s=0.0)
             self.accuse_absent(now)
 
     def on_silence(self, peer: str, now: float) -> None:
@@ -224,7 +224,7 @@ class Linking:
             return
         wanted = self._missed.sought
         # `sought` returns the same object for as long as it has not changed.
-        if wanted is self._reconciled and not is_timer_due:
+        if wanted is self._last_sought and not is_timer_due:
             return
         for peer in self._links.drained(wanted, now):
             self._close(peer, "not a neighbour", lost=False, now=now)
@@ -235,7 +235,7 @@ class Linking:
             if self._detector.is_accused(peer) or peer not in self._graph.all_wanted:
                 self._dialler.hurry(peer, now)
         self._effects += self._dialler.due(missing, alone=not self._links, now=now)
-        self._reconciled = wanted
+        self._last_sought = wanted
 
     def tell_revoked(self, peer: str, revocation: Revocation, now: float) -> None:
         """Close a link because one of its ends is revoked, and tell the other end why."""

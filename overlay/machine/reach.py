@@ -255,7 +255,7 @@ class Reach:
             return False
         return link.relays and self.is_reached(peer)
 
-    def _has_relays(self, peer: str) -> bool:
+    def _announces_relays(self, peer: str) -> bool:
         entry = self._table.get(peer)
         return entry is not None and bool(entry.relays)
 
@@ -266,7 +266,7 @@ class Reach:
         unlinked = [
             peer
             for peer in sorted(self._table.live_ids())
-            if peer not in self._links and not self._has_relays(peer)
+            if peer not in self._links and not self._announces_relays(peer)
         ]
         untried = [peer for peer in unlinked if peer not in self._tried_as_relays]
         if not untried:

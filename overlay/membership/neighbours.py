@@ -61,7 +61,7 @@ class Neighbourhood:
         self._network_id = network_id
         self._choice = choice
         self._rings = self._build_rings(network_id)
-        self.main.average_exactly(None)  # or `_make_graphs` would keep the merge's graph
+        self.main.average_exactly(but=None)  # or `_make_graphs` would keep the merge's graph
         self._make_graphs()
         self._wanted = self._watched = None
 

@@ -107,7 +107,7 @@ class NoSigner:
         return b""
 
     def goodbye(self, incarnation: int) -> tuple[Vote, ...]:
-        return (Vote(self._peer_id, incarnation, True, b""),)
+        return (Vote(self._peer_id, incarnation, refused=True, signature=b""),)
 
     def knows(self, entry: MemberEntry) -> bool:
         return True
@@ -178,7 +178,7 @@ class MemberSigner:
     def goodbye(self, incarnation: int) -> tuple[Vote, ...]:
         me = self.certified.peer_id
         signature = sign(self._key, GOODBYE, self.network, (me, incarnation))
-        return (Vote(me, incarnation, True, signature),)
+        return (Vote(me, incarnation, refused=True, signature=signature),)
 
     def revocation(
         self,

@@ -226,9 +226,9 @@ class Membership:
         incarnation = self._entries[peer].incarnation
         signed = self._testimonies.get(peer)
         if signed is None or signed.incarnation != incarnation:
-            # `False` here and in the vote means that this peer reports silence, not a refused dial.
-            signature = self._signer.accusation(peer, incarnation, False)
-            votes = (Vote(self.my_id, incarnation, False, signature), *fate.votes)
+            # The vote reports silence, not a refused dial.
+            signature = self._signer.accusation(peer, incarnation, refused=False)
+            votes = (Vote(self.my_id, incarnation, refused=False, signature=signature), *fate.votes)
             # Only the member itself can sign a leave, so a leave is passed on as a death.
             signed = Fate(peer, incarnation, State.DEAD, votes[:MAX_VOTES])
             self._testimonies[peer] = signed
@@ -282,7 +282,7 @@ class Membership:
             return None
         if entry.incarnation > MAX_HEARD_INCARNATION:
             return None
-        if held is None and self._reinstate(entry, now):
+        if held is None and self._restore_former(entry, now):
             return None
         before = None if held is None else self._state_of(peer)
         if held is not None and peer not in self._not_live_since:
@@ -383,7 +383,7 @@ class Membership:
                 self._digests.toggle_revocation(toggled)
         entries = [self._entries[peer] for peer in excluded if peer in self._entries]
         return [
-            self._expel(entry, now)
+            self._mark_revoked(entry, now)
             for entry in entries
             if self._state_of(entry.peer_id) is not State.REVOKED
         ]
@@ -398,8 +398,7 @@ class Membership:
         if not self.has_expired(self.me) and self.former.end(unix_s):
             self.version += 1
 
-    def _expel(self, entry: MemberEntry, now: float) -> Change:
-        """Give a member the state REVOKED."""
+    def _mark_revoked(self, entry: MemberEntry, now: float) -> Change:
         peer = entry.peer_id
         before = self._state_of(peer)
         self._fates[peer] = Fate(peer, entry.incarnation, State.REVOKED)
@@ -455,7 +454,7 @@ class Membership:
         fate = self._fates.get(peer)
         return State.ALIVE if fate is None else fate.state
 
-    def _reinstate(self, entry: MemberEntry, now: float) -> bool:
+    def _restore_former(self, entry: MemberEntry, now: float) -> bool:
         """Handle an entry that may belong to a former member. If it is no newer than the stored
         entry, put the member back into the table as dead or left, and return True.
         """

@@ -91,7 +91,7 @@ class Knowledge:
         others = [c for c in changes if c.entry.peer_id != me] if refutations else changes
         if refutations:  # the last one has the highest incarnation, and replaces the others
             self._has_refuted = True
-            self._spread_entry(refutations[-1], "", now)
+            self._spread_entry(refutations[-1], source="", now=now)
         if tell:
             self.outbox.add_fates([self.table.fates[c.entry.peer_id] for c in others], source)
         self._follow(others, now)
@@ -109,7 +109,7 @@ class Knowledge:
 
     def describe_me(self, now: float, **changes: Any) -> None:
         """Change this peer's own entry, and broadcast it."""
-        self._spread_entry(self.table.update_me(**changes), "", now)
+        self._spread_entry(self.table.update_me(**changes), source="", now=now)
 
     def revoke(self, revocation: Revocation, source: str, now: float) -> list[str] | None:
         """Exclude a member. Returns the ids of the newly excluded members, or None if the
@@ -126,7 +126,7 @@ class Knowledge:
 
     def leave(self, now: float) -> None:
         """Announce that this peer leaves."""
-        self.outbox.add_fates([self.table.leave(now)], "")
+        self.outbox.add_fates([self.table.leave(now)], source="")
         self.report("member.left", self.table.my_id)
 
     def forget(self, now: float) -> None:

@@ -62,7 +62,7 @@ class Dials:
         """Begin a dial. If it fails, its outcome is "refused" (no process listens), unless one of
         its direct addresses was "unreachable". It is "declined" if the link is rejected.
         """
-        self._try_next(peer, dial, peer.machine.reach.routes(dial), "refused")
+        self._try_next(peer, dial, peer.machine.reach.routes(dial), outcome="refused")
 
     def back(self, peer: SimulatedPeer, effect: DialBack) -> None:
         """Simulate a `DialBack`, by which `peer` tests whether a linked member can be dialled. Only
@@ -92,7 +92,7 @@ class Dials:
         """Try the next address in `routes`. `outcome` is the dial's result if none is left."""
         address = next(routes, None)
         if address is None:
-            self._fail(peer, dial, 0.0, outcome)
+            self._fail(peer, dial, delay_s=0.0, outcome=outcome)
         elif way_of(address) == "direct":
             self._try_direct(peer, dial, address, routes, outcome)
         else:
@@ -191,9 +191,9 @@ class Dials:
             return
         if not accepting.network_id:
             accepting.adopt_network(hello.network)
-        connection = Connection(peer.id, network.now, relay)
+        connection = Connection(dialler=peer.id, since=network.now, relay=relay)
         welcome = make_welcome(accepting, other.instance)
-        network.open_link(other, peer, connection, link_up(hello, "", connection.way))
+        network.open_link(other, peer, connection, link_up(hello, target="", way=connection.way))
         network.later(return_s, peer.do, self._on_welcome, peer, other, connection, dial, welcome)
 
     def _decline(
@@ -210,7 +210,7 @@ class Dials:
         """
         network = self._network
         if refuse.kind == "homeless" and hello.candidacy is not None:
-            network.handle(other, MetHomeless(hello.candidacy, ""))
+            network.handle(other, MetHomeless(hello.candidacy, seed=""))
         if refuse.candidacy is not None:
             met = MetHomeless(refuse.candidacy, dial.target)
             network.later(return_s, peer.do, network.handle, peer, met)
@@ -230,11 +230,11 @@ class Dials:
         network = self._network
         # The connection may have been closed, replaced or cut while the welcome was on its way.
         if other.connections.get(peer.id) is not connection or network.is_cut(peer.id, other.id):
-            self._fail(peer, dial, 0.0, "unreachable")
+            self._fail(peer, dial, delay_s=0.0, outcome="unreachable")
             return
         adopting = not peer.machine.network_id
         if objection(welcome, peer.machine, adopting=adopting, now=network.now) is not None:
-            self._fail(peer, dial, 0.0, "declined")
+            self._fail(peer, dial, delay_s=0.0, outcome="declined")
             network.close_other_end(other.id, peer.id, connection, orderly=True)
             return
         if adopting:

@@ -42,7 +42,7 @@ MAX_SHORT_LIVED = 240  # how many members come and go in one event
 OUTAGE_DAYS = (0.2, 3.0, 3.0, 14.0, 60.0)  # an outage draws its length from these
 # The network has healed if the invariant holds for this many seconds without a break. This is
 # longer than a member can stay suspect.
-STAYS_S = 10
+STABLE_S = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,8 +79,8 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
     groups = history.groups()
     ended_at = last_violation_at = network.now
     flaw = ""
-    # Check each second, until the invariant has held for STAYS_S or was broken after `limit_s`.
-    while network.now - last_violation_at < STAYS_S and last_violation_at - ended_at <= limit_s:
+    # Check each second, until the invariant has held for STABLE_S or was broken after `limit_s`.
+    while network.now - last_violation_at < STABLE_S and last_violation_at - ended_at <= limit_s:
         network.run_for(1.0)
         if violation := next(filter(None, map(_describe_violation, groups)), ""):
             flaw = violation
@@ -153,7 +153,7 @@ class History:
             *(self._cut, self._outage, self._outage, self._mend, self._churn, self._stop),
         ]
         for _ in range(self._rng.randint(1, 7)):
-            self._note_entries()
+            self._update_learnt()
             self._back_up()
             self.events.append(self._rng.choice(events)())
             self.network.run_for(self._log_uniform(0.1, 40.0))
@@ -163,7 +163,7 @@ class History:
         """Return the groups of running members that must become one overlay each."""
         import networkx as nx
 
-        self._note_entries()
+        self._update_learnt()
         network = self.network
         # Members that have a link belong together too, even if both are hidden.
         graph = links_between(self.network.up())
@@ -181,7 +181,7 @@ class History:
     def _crash(self) -> str:
         """Processes are killed, or their machines vanish without resetting a connection."""
         running = self._running()
-        victims = self._some(running, spare=1)
+        victims = self._draw_some(running, spare=1)
         is_silent = self._rng.random() < 0.5
         if is_silent:
             # A vanished machine must not refuse dials, even after the cuts end. So also hide it.
@@ -192,7 +192,7 @@ class History:
 
     def _restart(self) -> str:
         """Members start with their stored tables; those that run are ended first."""
-        numbers = self._some(range(self.size))
+        numbers = self._draw_some(range(self.size))
         for number in numbers:
             self._end(number)
         for number in numbers:
@@ -202,7 +202,7 @@ class History:
 
     def _restore(self) -> str:
         """Members start from backups, with old tables and old incarnations."""
-        numbers = self._some(self._backups)
+        numbers = self._draw_some(self._backups)
         for number in numbers:
             self._end(number)
         for number in numbers:
@@ -213,7 +213,7 @@ class History:
 
     def _cut(self) -> str:
         """Cut some members off, each on its own, or split them from the rest as one group."""
-        numbers = self._some(self._running(), spare=1)
+        numbers = self._draw_some(self._running(), spare=1)
         if self._rng.random() < 0.5:
             self.network.cut_off(*numbers)
             return f"{len(numbers)} are cut off"
@@ -224,7 +224,7 @@ class History:
         """Cut the network, and let hours or days pass. The cut stays until `_mend`."""
         cut = self._cut()
         self.network.run_for(self._log_uniform(20.0, 120.0))
-        self._note_entries()
+        self._update_learnt()
         outage_s = 86400 * self._rng.choice(OUTAGE_DAYS)
         # The clocks jump in three steps, so that the members run in between.
         for _ in range(3):
@@ -252,7 +252,7 @@ class History:
 
     def _stop(self) -> str:
         """Suspend some processes, as SIGSTOP does."""
-        numbers = self._some(self._running(), spare=1)
+        numbers = self._draw_some(self._running(), spare=1)
         for number in numbers:
             self.network.stop(number)
         return f"{len(numbers)} are stopped"
@@ -319,13 +319,13 @@ class History:
 
     def _back_up(self) -> None:
         """Take a backup of some members. A member keeps its first backup."""
-        for number in self._some(range(self.size)):
+        for number in self._draw_some(range(self.size)):
             table = self.network.peers[number].machine.table
             stored = Stored.of(table, self.network.now)
             learnt = dict(self._learnt[number])
             self._backups.setdefault(number, Backup(table.me.incarnation, stored, learnt))
 
-    def _note_entries(self) -> None:
+    def _update_learnt(self) -> None:
         """Add the entries in each member's table to the history's list of what it has learnt."""
         for number, peer in self.network.peers.items():
             if peer.running or number < self.size:  # short-lived members do not start again
@@ -335,7 +335,7 @@ class History:
     def _running(self) -> list[int]:
         return [number for number, peer in self.network.peers.items() if peer.running]
 
-    def _some(self, numbers: Iterable[int], *, spare: int = 0) -> list[int]:
+    def _draw_some(self, numbers: Iterable[int], *, spare: int = 0) -> list[int]:
         """Draw a few of these members, or nearly all. At least `spare` members are not drawn."""
         candidates = sorted(numbers)
         limit = len(candidates) - spare

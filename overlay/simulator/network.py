@@ -99,7 +99,9 @@ class SimulatedNetwork(Timeline):
         `has_network` says whether the peer knows the network's id already. `stored` is what the
         peer has kept from before a restart.
         """
-        peer = self._create(number, entry, self.network_id if has_network else "", None, None)
+        peer = self._create(
+            number, entry, self.network_id if has_network else "", table=None, rings=None
+        )
         if stored is not None:
             peer.machine.remember(stored.members, self.now, former=stored.former)
         self.handle(peer, Join(tuple(seeds)))

@@ -196,7 +196,14 @@ def make_entry(seed: int, number: int) -> MemberEntry:
     """The entry of a simulated member."""
     name = f"peer{number}"
     return MemberEntry(
-        _id_of(seed, name), name, (f"wss://10.{number}:7400",), 1, True, -1, CHAIN, SIGNATURE
+        _id_of(seed, name),
+        name,
+        (f"wss://10.{number}:7400",),
+        incarnation=1,
+        learner=True,
+        part=-1,
+        chain=CHAIN,
+        signature=SIGNATURE,
     )
 
 

@@ -81,14 +81,14 @@ def _simple_graph(members: Members, base: int) -> list[Edges]:
     ]
     # In step i, block i exchanges with the smaller blocks, while the larger ones average again.
     for step in range(1 + len(after[0])):
-        edges = _send_share(blocks[step:], base)
+        edges = _exchange_with_smaller(blocks[step:], base)
         for sent_at, averaging in enumerate(after[:step]):
             edges += _cyclic(averaging, step - sent_at - 1)
         rounds.append(edges)
     return rounds
 
 
-def _send_share(blocks: Sequence[Block], base: int) -> Edges:
+def _exchange_with_smaller(blocks: Sequence[Block], base: int) -> Edges:
     """Return the edges with which the first block, the sender, exchanges with all later blocks.
 
     Each member of a later block, a receiver, has one partner in each part of the sender. So all

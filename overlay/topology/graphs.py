@@ -252,15 +252,15 @@ def _with_degrees(degrees: Sequence[int], random: Random) -> list[Pair] | None:
     """
     n = len(degrees)
     if 2 * sum(degrees) <= n * (n - 1):
-        return _paired(degrees, random)
-    missing = _paired([n - 1 - degree for degree in degrees], random)
+        return _pairing_model(degrees, random)
+    missing = _pairing_model([n - 1 - degree for degree in degrees], random)
     if missing is None:
         return None
     absent = {frozenset(pair) for pair in missing}
     return [pair for pair in itertools.combinations(range(n), 2) if frozenset(pair) not in absent]
 
 
-def _paired(degrees: Sequence[int], random: Random) -> list[Pair] | None:
+def _pairing_model(degrees: Sequence[int], random: Random) -> list[Pair] | None:
     """The pairing model (Bollobás 1980): each position has as many edge ends as its degree, and the
     ends are paired at random. A loop or a duplicate is repaired by `_swap_ends`. Returns None if
     that fails.

@@ -181,7 +181,7 @@ class DataLink:
             # None means that there is no message to decode, but data of chunks or a ping may have
             # arrived.
             if (data := await self._socket.receive()) is None:
-                self._tell_progress()
+                self._report_progress()
                 if self._socket.is_pinged:
                     self._sender.wake()  # the sending task answers the ping
                 continue
@@ -270,7 +270,7 @@ class DataLink:
             assert fetch.assembly is not None
             fetch.assembly.space(message.offset, len(message.data))[:] = message.data
             self._arrived(fetch, message)
-            self._tell_progress()
+            self._report_progress()
         else:  # a second answer
             fetch.fail(FetchFailed("the sender cancelled the transfer"))
 
@@ -307,7 +307,7 @@ class DataLink:
         fetch.assembly.arrived(chunk, is_checked=self._has_checksums)
         fetch.has_progress = True
 
-    def _tell_progress(self) -> None:
+    def _report_progress(self) -> None:
         """Let each fetch that has received data report its progress, and update the speed."""
         # A chunk that has only partly arrived counts as progress too.
         if self._receiving is not None:

@@ -164,7 +164,7 @@ class DataSocket:
         with _as_connection_lost():
             while not self._received:
                 # Read in the event loop first. If data keep coming, go on in a thread.
-                state = self._read(0.0)
+                state = self._read(patience_s=0.0)
                 if state is State.BUSY and self._end.has_socket:
                     state = await trio.to_thread.run_sync(
                         self._read, PATIENCE_S, limiter=self._resources.reading
@@ -304,7 +304,7 @@ class DataSocket:
                     self._write, messages, PATIENCE_S, limiter=self._resources.writing
                 )
             else:
-                state = self._write(messages, 0.0)
+                state = self._write(messages, patience_s=0.0)
             if state is State.WAITING:
                 await self._end.writable()
             elif state is State.LIMITED:

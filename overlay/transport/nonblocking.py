@@ -123,7 +123,7 @@ class SocketEnd:
         while silent_s < LOST_S:
             with trio.move_on_after(LOOK_S):
                 return await trio.lowlevel.wait_readable(self._socket)
-            silent_s = silent_s + LOOK_S if self._is_unanswered() else 0.0
+            silent_s = silent_s + LOOK_S if self._is_ack_overdue() else 0.0
         raise TimeoutError(f"no answer for {LOST_S:.0f} s")
 
     async def writable(self) -> None:
@@ -133,7 +133,7 @@ class SocketEnd:
         state = sockets.tcp_state(self._socket)
         return None if state is None else state.round_trip_s
 
-    def _is_unanswered(self) -> bool:
+    def _is_ack_overdue(self) -> bool:
         """Return whether the other side owes an acknowledgement, for data or for the kernel's
         probes of a closed window, and has sent none for LOOK_S.
         """

@@ -128,7 +128,7 @@ async def tls_handshake(
         try:
             # `alert_of` explains a TLS error in words, and returns '' for any other error.
             if server_side and alert_of(error):
-                await _let_it_read_the_alert(stream)
+                await _let_client_read_alert(stream)
         finally:
             await trio.aclose_forcefully(secure)
         silence_hint = "" if server_side else SILENT
@@ -166,7 +166,7 @@ def _is_foreign(cause: BaseException | None) -> bool:
     return isinstance(cause, ssl.SSLError) and "PROTOCOL" in (cause.reason or "")
 
 
-async def _let_it_read_the_alert(stream: trio.abc.Stream) -> None:
+async def _let_client_read_alert(stream: trio.abc.Stream) -> None:
     """Read the rest of what a refused client has sent. Closing a socket with unread data resets the
     connection, and the client would lose the alert."""
     with trio.move_on_after(ALERT_S), suppress(trio.BrokenResourceError):

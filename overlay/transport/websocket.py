@@ -41,7 +41,7 @@ MESSAGE_QUEUE = 16  # how many received messages may wait for `receive`
 HANDSHAKE_S = 5.0
 # TCP keep-alive: the idle time before the first probe, the interval of probes, and their number.
 QUIET_S = 10
-ASK_AGAIN_S = 3
+PROBE_INTERVAL_S = 3
 KEEP_ALIVE_PROBES = 3
 
 StreamHandler = Callable[[trio.abc.Stream], Awaitable[None]]
@@ -181,13 +181,13 @@ def _dial_error(address: str, error: OSError) -> DialRefused | OSError:
     # None if the direct attempt has timed out, or was not made.
     direct_error = error.direct if isinstance(error, ProxyFailed) else error
     causes = attempts(direct_error) if direct_error else [TimeoutError("no answer")]
-    by_proxy = f", and {error}" if has_proxy_failed else ""
+    proxy_suffix = f", and {error}" if has_proxy_failed else ""
     if all(isinstance(cause, ConnectionRefusedError) for cause in causes):
-        message = f"connection refused by {address}{by_proxy}"
+        message = f"connection refused by {address}{proxy_suffix}"
         return DialRefused(message, has_proxy_failed=has_proxy_failed)
     if isinstance(direct_error, gaierror) and not has_proxy_failed:
         return OSError(f"cannot reach {address}: {UNRESOLVED} ({direct_error})")
-    return OSError(f"cannot reach {address}: {causes[0]}{by_proxy}")
+    return OSError(f"cannot reach {address}: {causes[0]}{proxy_suffix}")
 
 
 class WebSocket:
@@ -494,4 +494,6 @@ def _keep_alive(stream: trio.SocketStream) -> None:
     """Turn on TCP keep-alive, so that the kernel closes an idle connection whose other side is
     gone. The module `nonblocking` handles connections that have unacknowledged data.
     """
-    sockets.keep_alive(stream, quiet_s=QUIET_S, interval_s=ASK_AGAIN_S, probes=KEEP_ALIVE_PROBES)
+    sockets.keep_alive(
+        stream, quiet_s=QUIET_S, interval_s=PROBE_INTERVAL_S, probes=KEEP_ALIVE_PROBES
+    )

@@ -89,7 +89,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     @property
     def end(self) -> int:
         """When it ends, in Unix seconds. Without `ends_at`, it outlasts every certificate."""
-        return self.ends_at or _whole_periods(self.at + LONGEST_S)
+        return self.ends_at or _round_up_to_period(self.at + LONGEST_S)
 
     @property
     def key(self) -> tuple[str, str]:
@@ -117,11 +117,10 @@ def end_of(at: float, *certified: Certified) -> int:
     lifetimes_s = (max(LIFETIME_S, c.expires_at - c.begins_at - BACKDATED_S) for c in certified)
     last = max(at + max(lifetimes_s), *(c.expires_at for c in certified))
     # One more period covers a certificate from an issuer that learns of the revocation late.
-    return _whole_periods(last + PERIOD_S)
+    return _round_up_to_period(last + PERIOD_S)
 
 
-def _whole_periods(unix_s: float) -> int:
-    """Round up to a multiple of PERIOD_S."""
+def _round_up_to_period(unix_s: float) -> int:
     return math.ceil(unix_s / PERIOD_S) * PERIOD_S
 
 
@@ -160,7 +159,7 @@ def _may_member_revoke(
         outlasts_certificates = revocation.end >= end_of(revocation.at, author)
         is_allowed = outlasts_certificates and _has_successor_consented(revocation, network)
     else:
-        is_allowed = _is_issuers_member(author, revocation, authority, network)
+        is_allowed = _may_issuer_revoke(author, revocation, authority, network)
     return is_allowed and revocation.end % PERIOD_S == 0
 
 
@@ -181,7 +180,7 @@ def _has_successor_consented(revocation: Revocation, network: str) -> bool:
     return is_its_key and is_signed(key, signature, SUCCESSION, network, (revocation.peer_id,))
 
 
-def _is_issuers_member(
+def _may_issuer_revoke(
     author: Certified, revocation: Revocation, authority: bytes, network: str
 ) -> bool:
     """Return whether the revoked member is an ordinary member that uses a certificate which
