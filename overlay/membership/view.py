@@ -30,18 +30,18 @@ class Report:
 
 
 class Knowledge:
-    """Updates the member table, the graphs and the outbox together."""
+    """What this peer knows of the network's members."""
 
     def __init__(self, table: Membership, graph: Neighbourhood, profile: Profile) -> None:
         self.table = table
-        self.graph = graph
+        self.graph = graph  # says to which members this peer needs links
         self.outbox = Outbox(profile.flush_s)
-        self.reports: list[Report] = []
+        self.reports: list[Report] = []  # the machine empties this list after each event
         self._listener: Listener = lambda changes, now: None
         self._has_refuted = False
 
     def listen(self, tell: Listener) -> None:
-        """Register the function that gets the table's changes, as `tell(changes, now)`."""
+        """Register the failure detector's function `tell(changes, now)` for the table's changes."""
         self._listener = tell
 
     def remember(self, members: Iterable[Member], now: float) -> None:
@@ -91,7 +91,7 @@ class Knowledge:
         others = [c for c in changes if c.entry.peer_id != me] if refutations else changes
         if refutations:  # the last one has the highest incarnation, and replaces the others
             self._has_refuted = True
-            self._spread_entry(refutations[-1], "", now)
+            self._spread_entry(refutations[-1], source="", now=now)
         if tell:
             self.outbox.add_fates([self.table.fates[c.entry.peer_id] for c in others], source)
         self._follow(others, now)
@@ -102,14 +102,14 @@ class Knowledge:
             self._follow([change], now)
 
     def take_doubted(self) -> bool:
-        """Whether this peer had to refute a claim about itself since the last call."""
+        """Whether this peer has had to refute a fate of itself since the last call."""
         has_refuted = self._has_refuted
         self._has_refuted = False
         return has_refuted
 
     def describe_me(self, now: float, **changes: Any) -> None:
         """Change this peer's own entry, and broadcast it."""
-        self._spread_entry(self.table.update_me(**changes), "", now)
+        self._spread_entry(self.table.update_me(**changes), source="", now=now)
 
     def revoke(self, revocation: Revocation, source: str, now: float) -> list[str] | None:
         """Exclude a member. Returns the ids of the newly excluded members, or None if the
@@ -126,7 +126,7 @@ class Knowledge:
 
     def leave(self, now: float) -> None:
         """Announce that this peer leaves."""
-        self.outbox.add_fates([self.table.leave(now)], "")
+        self.outbox.add_fates([self.table.leave(now)], source="")
         self.report("member.left", self.table.my_id)
 
     def forget(self, now: float) -> None:
@@ -152,8 +152,7 @@ class Knowledge:
         self._listener(changes, now)
         for change in changes:
             entry, state, before = change
-            # `unchecked` marks an absence that was only copied from a neighbour's table. This
-            # change supersedes it.
+            # The member's state is no longer just a copy from a neighbour's table (`unchecked`).
             self.table.unchecked.discard(entry.peer_id)
             if state is before or entry.peer_id == self.table.my_id:
                 continue
@@ -168,6 +167,7 @@ class Knowledge:
             self.reports.append(Report(kind, {"peer": entry.peer_id, "name": entry.name}))
 
 
+# The usual report for each new state. ALIVE gets here only from SUSPECT.
 _KINDS = {
     State.ALIVE: "member.refuted",
     State.SUSPECT: "member.suspect",

@@ -1,16 +1,13 @@
 """Simulates random series of failures (*histories*), and checks that the overlay heals after each.
 
 Start reading at `live_through`. The random seed determines a network of 2 to 200 members, some of
-which are hidden or are relays. It also determines a series of events: crashes, cut connections,
-long outages, restarts, restores from a backup, changes of address, and short-lived members. The
-events overlap: the time between two events is random, and often too short for the network to heal.
+which are hidden or relay-only. It also determines a series of events, such as crashes, outages and
+restores from a backup. The time between two events is often too short for the network to heal.
 
 The invariant (docs/operation/failure-detection.md): when the history has ended, two running members
-belong together if one knows an address at which the other answers. Each such group becomes one
-overlay, whose members count exactly each other as alive.
-
-The history keeps its own list of the addresses that each member has learnt. So if a member wrongly
-forgets an address, the check still expects the member to find the other one.
+belong together if one has learnt an address at which the other answers. Each such group becomes one
+overlay, whose members count exactly each other as alive. The history keeps its own list of the
+learnt addresses, so that the check also catches a member that wrongly forgets one.
 
 An outage of days is a jump of all clocks, because its heartbeats would take too long to simulate.
 Certificates do not expire here.
@@ -41,11 +38,11 @@ from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import LinkMessage
 
 MAX_MEMBERS = 200
-MAX_SHORT_LIVED = 240
-OUTAGE_DAYS = (0.2, 3.0, 3.0, 14.0, 60.0)
+MAX_SHORT_LIVED = 240  # how many members come and go in one event
+OUTAGE_DAYS = (0.2, 3.0, 3.0, 14.0, 60.0)  # an outage draws its length from these
 # The network has healed if the invariant holds for this many seconds without a break. This is
 # longer than a member can stay suspect.
-STAYS_S = 10
+STABLE_S = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +56,7 @@ class Outcome:
     survivors: int
     # A description of each event.
     events: tuple[str, ...]
-    # Seconds from the last event; None if not healed in time.
+    # Seconds from the history's end until the network had healed; None if not in time.
     healed_s: float | None
     # What was still wrong at the time limit; '' if the network healed.
     flaw: str
@@ -82,7 +79,8 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
     groups = history.groups()
     ended_at = last_violation_at = network.now
     flaw = ""
-    while network.now - last_violation_at < STAYS_S and last_violation_at - ended_at <= limit_s:
+    # Check each second, until the invariant has held for STABLE_S or was broken after `limit_s`.
+    while network.now - last_violation_at < STABLE_S and last_violation_at - ended_at <= limit_s:
         network.run_for(1.0)
         if violation := next(filter(None, map(_describe_violation, groups)), ""):
             flaw = violation
@@ -100,8 +98,8 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
 
 
 class VerifyingNetwork(SimulatedNetwork):
-    """A simulated network that verifies messages as a daemon does: it drops the parts that a daemon
-    would not believe, such as accusations signed by unknown members.
+    """A simulated network whose peers verify messages as a daemon does. So they drop some parts,
+    such as accusations by unknown members.
     """
 
     def arrive(
@@ -134,13 +132,14 @@ class History:
         self._relay_count = min(rng.choice([0, 0, 1, 2]), self.size - 1)
         self._hidden: set[int] = set()  # the members that are hidden for good
         self._entries: dict[int, MemberEntry] = {}  # as each member's owner has configured it
-        self._seed_addresses: dict[int, tuple[str, ...]] = {}  # from each member's ticket
-        # Whether members keep their tickets' addresses as seeds, which they dial again later.
-        # Otherwise they dial such an address only once, to join.
+        # By member: its ticket's addresses, if it keeps them to dial them again later.
+        self._seed_addresses: dict[int, tuple[str, ...]] = {}
+        # Whether members do so. Otherwise they dial such an address only once, to join.
         self._keeps_seed_addresses = rng.random() < 0.5
         # For each member, the newest entry that it has seen of every other member.
         self._learnt: dict[int, dict[str, MemberEntry]] = {}
         self._backups: dict[int, Backup] = {}
+        # The members join one by one, and then get time to open their links.
         for _ in range(self.size):
             self._join()
             self.network.run_for(0.05)
@@ -154,7 +153,7 @@ class History:
             *(self._cut, self._outage, self._outage, self._mend, self._churn, self._stop),
         ]
         for _ in range(self._rng.randint(1, 7)):
-            self._note_entries()
+            self._update_learnt()
             self._back_up()
             self.events.append(self._rng.choice(events)())
             self.network.run_for(self._log_uniform(0.1, 40.0))
@@ -164,7 +163,7 @@ class History:
         """Return the groups of running members that must become one overlay each."""
         import networkx as nx
 
-        self._note_entries()
+        self._update_learnt()
         network = self.network
         # Members that have a link belong together too, even if both are hidden.
         graph = links_between(self.network.up())
@@ -182,7 +181,7 @@ class History:
     def _crash(self) -> str:
         """Processes are killed, or their machines vanish without resetting a connection."""
         running = self._running()
-        victims = self._some(running, spare=1)
+        victims = self._draw_some(running, spare=1)
         is_silent = self._rng.random() < 0.5
         if is_silent:
             # A vanished machine must not refuse dials, even after the cuts end. So also hide it.
@@ -193,7 +192,7 @@ class History:
 
     def _restart(self) -> str:
         """Members start with their stored tables; those that run are ended first."""
-        numbers = self._some(range(self.size))
+        numbers = self._draw_some(range(self.size))
         for number in numbers:
             self._end(number)
         for number in numbers:
@@ -203,7 +202,7 @@ class History:
 
     def _restore(self) -> str:
         """Members start from backups, with old tables and old incarnations."""
-        numbers = self._some(self._backups)
+        numbers = self._draw_some(self._backups)
         for number in numbers:
             self._end(number)
         for number in numbers:
@@ -214,18 +213,18 @@ class History:
 
     def _cut(self) -> str:
         """Cut some members off, each on its own, or split them from the rest as one group."""
-        numbers = self._some(self._running(), spare=1)
+        numbers = self._draw_some(self._running(), spare=1)
         if self._rng.random() < 0.5:
             self.network.cut_off(*numbers)
             return f"{len(numbers)} are cut off"
-        self.network.partition([], numbers)
+        self.network.partition([], numbers)  # all other members belong to the first group
         return f"{len(numbers)} are split from the rest"
 
     def _outage(self) -> str:
         """Cut the network, and let hours or days pass. The cut stays until `_mend`."""
         cut = self._cut()
         self.network.run_for(self._log_uniform(20.0, 120.0))
-        self._note_entries()
+        self._update_learnt()
         outage_s = 86400 * self._rng.choice(OUTAGE_DAYS)
         # The clocks jump in three steps, so that the members run in between.
         for _ in range(3):
@@ -253,7 +252,7 @@ class History:
 
     def _stop(self) -> str:
         """Suspend some processes, as SIGSTOP does."""
-        numbers = self._some(self._running(), spare=1)
+        numbers = self._draw_some(self._running(), spare=1)
         for number in numbers:
             self.network.stop(number)
         return f"{len(numbers)} are stopped"
@@ -309,6 +308,7 @@ class History:
         """Give a member a new address, or swap it with that of a member that does not run."""
         entry = self._entries[number]
         addresses: tuple[str, ...] = (f"wss://moved{len(self.events)}.{number}:7400",)
+        # This member does not run now, so the list is never empty.
         free = [n for n in self._entries if n not in self._hidden and n not in self._running()]
         if self._rng.random() < 0.3:
             other = self._rng.choice(free)
@@ -319,13 +319,13 @@ class History:
 
     def _back_up(self) -> None:
         """Take a backup of some members. A member keeps its first backup."""
-        for number in self._some(range(self.size)):
+        for number in self._draw_some(range(self.size)):
             table = self.network.peers[number].machine.table
             stored = Stored.of(table, self.network.now)
             learnt = dict(self._learnt[number])
             self._backups.setdefault(number, Backup(table.me.incarnation, stored, learnt))
 
-    def _note_entries(self) -> None:
+    def _update_learnt(self) -> None:
         """Add the entries in each member's table to the history's list of what it has learnt."""
         for number, peer in self.network.peers.items():
             if peer.running or number < self.size:  # short-lived members do not start again
@@ -335,12 +335,13 @@ class History:
     def _running(self) -> list[int]:
         return [number for number, peer in self.network.peers.items() if peer.running]
 
-    def _some(self, numbers: Iterable[int], *, spare: int = 0) -> list[int]:
+    def _draw_some(self, numbers: Iterable[int], *, spare: int = 0) -> list[int]:
         """Draw a few of these members, or nearly all. At least `spare` members are not drawn."""
         candidates = sorted(numbers)
         limit = len(candidates) - spare
         if limit < 1:
             return []
+        # `count` is usually small. Half of the time, use its mirror image, which is near `limit`.
         count = int(self._log_uniform(1, limit + 1))
         return sorted(self._rng.sample(candidates, self._rng.choice([count, limit + 1 - count])))
 
