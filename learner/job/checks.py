@@ -32,13 +32,14 @@ def gives_classes(name: str) -> bool:
 
 def check_data(job: Job, source: str) -> list[Problem]:
     """Check that the partition and the batch size fit what the job predicts. A peer may have its
-    own data source, so the source is checked only when it is loaded.
+    own data source, so `data.source` is checked only when it is loaded.
     """
     task = TASKS.get(job.data.target)  # the schema check reports an unknown task
     if task is not None and not task.has_classes and job.partition.kind not in WITHOUT_CLASSES:
         message = f'needs classes, which data.target = "{job.data.target}" has not'
         hint = f"take one of {', '.join(WITHOUT_CLASSES)}"
         return [Problem(source, "partition.kind", message, hint)]
+    # `has_own_losses` is false for Cox's loss, in which a record's loss depends on other records.
     is_single = job.training.batch_size == 1 and not job.trains_script
     if task is not None and not task.has_own_losses and is_single:
         message = f"{task.loss_name} compares the records of a batch, so one is too few"
@@ -167,8 +168,8 @@ def check_script(job: Job, source: str) -> list[Problem]:
     training = job.training
     name = job.algorithm.name
     problems = []
-    # A script takes the steps with its own optimizer. So the algorithm must only average, or be
-    # quasi-global momentum, which can use the momentum of the script's optimizer.
+    # A script takes the steps with its own optimizer. So the algorithm must have no update rule of
+    # its own. Quasi-global momentum is the exception: it can use the momentum of that optimizer.
     if name == QUASI_GLOBAL:
         if job.gossip.fragments > 1 or training.delay:
             key = "gossip.fragments" if job.gossip.fragments > 1 else "training.delay"

@@ -6,8 +6,7 @@ For example:
     "outcome" = {kind = "category", values = ["home", "transfer"], predict = true}
 
 `gossipd init --data FILE --predict COLUMN` drafts this section. `gossipd.inputs.columns` turns a
-column into inputs of the model. There, UNSEEN has the kinds of columns that the model does not
-read, and SCALED those that are standardized: numbers and dates.
+column into inputs of the model.
 """
 
 from __future__ import annotations
@@ -26,6 +25,8 @@ from learner.job.own_words import OwnWords, word_pairs
 from learner.job.proposal import CLASS_FOLDERS, COLUMN_KEYS, merged
 from learner.schema import MAX_PROBLEMS, Problem, SchemaError, declared, parse, setting
 
+# Two subsets are imported: the model does not read the UNSEEN kinds ("group" and "left out"), and
+# the SCALED kinds ("number" and "date") are standardized.
 KINDS = ("number", "date", "yes/no", "category", "text", "picture", "group", "left out")
 YES_OR_NO = ("no", "yes")
 ALL_COLUMNS = "*"  # as a key of `data.missing`: the codes for missing values apply to all columns
@@ -43,11 +44,11 @@ DATE_NUMBERS = {
     "milliseconds from 1960": (datetime.date(1960, 1, 1), 1000 * DAY_S),
     "milliseconds from 1970": (datetime.date(1970, 1, 1), 1000 * DAY_S),
 }
-# A *bucket* is one input of the model, to which a hash assigns words. This is one column's limit.
-MAX_BUCKETS = 65_536
+# A *bucket* is one input of the model, to which a hash assigns words.
+MAX_BUCKETS = 65_536  # for one column
 # The limit for all columns together. Other inputs are bounded by the size of the job's text.
 MAX_ALL_BUCKETS = 1_000_000
-# The keys that a predicted column must not have, each with the kinds of columns that may have it.
+# The keys that say how a column becomes inputs, each with the kinds of columns that may have it.
 INPUT_KEYS = {
     "log_around": ("number",),
     "levels": ("number",),
@@ -164,24 +165,25 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class OwnTable:
-    """One owner's private settings for reading its table, and for matching it to the job's
-    columns."""
+    """One owner's private settings for reading its table, and for matching it to the job's columns.
+
+    The mappings from `names` to `date_numbers` have an entry for each column that needs one.
+    """
 
     decimal: str = ""  # the decimal mark, if the file does not show it
     dates: str = ""  # how dates are written, if the file does not show it
-    # The owner's headings for the job's columns.
-    names: Mapping[str, str] = field(default_factory=dict)
+    names: Mapping[str, str] = field(default_factory=dict)  # the owner's headings
     # The owner's words for the job's values.
     values: Mapping[str, OwnWords] = field(default_factory=dict)
     factors: Mapping[str, float] = field(default_factory=dict)  # convert numbers to the job's unit
     # Codes for missing values.
     missing: Mapping[str, Sequence[str | float]] = field(default_factory=dict)
-    date_numbers: Mapping[str, str] = field(default_factory=dict)  # a DATE_NUMBERS key by column
+    date_numbers: Mapping[str, str] = field(default_factory=dict)  # keys of DATE_NUMBERS
     unmeasured: Sequence[str] = ()  # the job's columns that the owner never measured
     file: str = "gossipd.toml"  # where the owner writes these
-    # The matching that the owner's setting `data.matchings` has for this job; {} if there is none.
+    # Further entries for those mappings, only for this job (the setting `data.matchings`).
     matching: Mapping[str, Any] = field(default_factory=dict)
-    codebook: str = ""  # the path of REDCap's data dictionary
+    codebook: str = ""  # the path of the owner's codebook, a REDCap data dictionary
 
     def has_matching_for(self, headings: Collection[str]) -> bool:
         """Whether `matching` seems to be meant for a table with these headings."""
@@ -189,8 +191,8 @@ class OwnTable:
         return not names or any(name in headings for name in names)
 
     def classes_by_folder(self, classes: Collection[str]) -> dict[str, str]:
-        """Map the owner's folder names to the job's `classes` of pictures. The result has only the
-        folders that the owner's settings assign to a class.
+        """Map the owner's folder names to the job's `classes` of pictures, as far as the special
+        entry CLASS_FOLDERS of `values` assigns them.
         """
         folders = self.for_table(()).values.get(CLASS_FOLDERS, {})
         return {folder: name for name, folder in word_pairs(folders) if name in classes}
@@ -201,7 +203,7 @@ class OwnTable:
         matching = self.matching if self.has_matching_for(headings) else {}
         general = {part: getattr(self, part) for part in (*COLUMN_KEYS, "date_numbers")}
         settings: dict[str, Any] = merged(general, matching, parts=general)
-        # Codes for missing values are added up instead.
+        # The matching's codes for missing values do not override the general ones, but extend them.
         settings["missing"] = dict(self.missing)
         for name, codes in matching.get("missing", {}).items():
             settings["missing"][name] = [*self.missing.get(name, ()), *codes]
@@ -329,7 +331,7 @@ def _input_mistake(column: Column) -> str:
             return f"a predicted column has no {key}: leave it out"
         if getattr(column, key) and column.kind not in kinds:
             return f"only a column of kind {' or '.join(kinds)} has {key}: leave it out"
-    # The values are divided by a known spread, so it must not be tiny.
+    # Values are divided by the spread, so it must not be tiny. For an input, 0 means "unknown".
     is_spread_unknown = column.spread == 0 and not column.predict and column.kind in SCALED
     if column.spread < 1e-300 and not is_spread_unknown:
         return "spread must be above 0"
@@ -348,7 +350,8 @@ def _input_mistake(column: Column) -> str:
 
 def later_than(version: int, entries: Mapping[str, Any]) -> list[str]:
     """List the features in a job's `data.columns` that peers of this protocol version do not know,
-    as phrases for a message. A feature is a key of `Column`, or a single value of a key.
+    as phrases for a message. `Column` declares the version that added each key (`since`), and each
+    later value of a key (`values_since`).
     """
     later = []
     for key in sorted(declared(Column), key=lambda key: key.name):
@@ -397,9 +400,10 @@ def target_given_by(entries: Any) -> dict[str, str]:
 
 def check_columns(data: Any, source: str) -> list[Problem]:
     """Every mistake in the columns of a job's section `data`."""
-    # Large column descriptions travel separately from the job, and `attached` is then their hash.
+    # If the columns are too many for the job's message, `attached` has their hash.
     if data.attached and not re.fullmatch("[0-9a-f]{64}", data.attached):
         return [Problem(source, "data.attached", "must be a SHA-256 hash; leave it out")]
+    # `groups` has patterns that find a patient's id in the path of a picture.
     if wrong := name_patterns.wrong_with(data.groups):
         return [Problem(source, "data.groups", wrong, f"such as {name_patterns.EXAMPLE}")]
     if data.groups and (data.columns or data.attached):

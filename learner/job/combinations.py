@@ -26,7 +26,7 @@ from learner.schema import Problem
 if TYPE_CHECKING:
     from learner.job.settings import Job
 
-# What a job may add to an algorithm, by its name in the documentation.
+# The settings that the documentation tries with each algorithm, by their titles there.
 FEATURES: dict[str, dict[str, Any]] = {
     "`int8`": {"gossip": {"wire": "int8"}},
     "`topk`": {"gossip": {"wire": "topk", "fraction": 0.1}},
@@ -45,8 +45,9 @@ FEATURES: dict[str, dict[str, Any]] = {
 # Robust rules that give the neighbours no weights, because they work coordinate by coordinate or
 # ignore the graph's weights.
 WITHOUT_WEIGHTS = ("median", "trimmed-mean", "byzfl")
-MIN_ROUND_S = 0.1  # in shorter rounds, sites would report their speeds too often
-# The only rule that was measured to find Byzantine peers among models with noise.
+MIN_ROUND_S = 0.1  # in shorter rounds, peers would announce their paces too often
+# Nearest-neighbour averaging: the only robust rule that was measured to find Byzantine peers among
+# the noisy models of a private job.
 PRIVATE_RULE = "nna"
 ONE_WAY = ("exponential", "one-peer-exponential")  # topologies with directed edges
 
@@ -65,11 +66,11 @@ def check_weighting(job: Job, source: str) -> list[Problem]:
         if robust.active:
             conflicts.append(("robust.rule", "does not go with weighting by quality", equal))
     elif algorithm.weighting == "samples" and job.traits.pushes:
-        # Of the push-sum algorithms, only sgp puts the numbers of records into its masses.
+        # A push-sum algorithm (`pushes`) has to weigh the records itself, and only sgp does.
         if algorithm.name != "sgp":
             reason = "an algorithm that pushes weighs the records itself"
             conflicts.append(("algorithm.weighting", reason, equal))
-    elif weighs_records(job):
+    elif weighs_records(job):  # "samples", by the mixing weights
         if algorithm.name == "gossip-learning":
             conflicts.append(("algorithm.weighting", "gossip-learning weighs models by age", equal))
         if gossip.topology in ONE_WAY or any("->" in edge for edge in gossip.edges):
@@ -95,7 +96,7 @@ def check_wire(job: Job, source: str) -> list[Problem]:
     # The message of an algorithm from outside is unknown. It may be compressed if its traits say
     # that it tolerates inexact models.
     is_tolerant = is_code_reference(algorithm.name) and job.only_averages
-    if job.traits.pairs and not is_tolerant:  # as in AD-PSGD
+    if job.traits.pairs and not is_tolerant:  # it averages with one partner at a time, like AD-PSGD
         reason = f"{algorithm.name} needs exact messages: {ASYNC_DPSGD}"
         conflicts.append((reason, 'set gossip.wire = "fp32"'))
     # topk and sparse send only the largest changes of the public copy. The message must then be a
@@ -108,7 +109,7 @@ def check_wire(job: Job, source: str) -> list[Problem]:
             reason = f"{wire} sends changes of one model, and {algorithm.name} sends more than that"
             fitting = ", ".join(algorithms_with(is_one_model))
             conflicts.append((reason, f'take one of {fitting}, or gossip.wire = "int8"'))
-        if job.accelerates and not is_own_topk:
+        if job.accelerates and not is_own_topk:  # Chebyshev acceleration of the averaging
             reason = "algorithm.contraction needs every round's whole message"
             conflicts.append((reason, 'leave it out, or set gossip.wire = "int8"'))
         rule = job.robust.rule
@@ -130,7 +131,7 @@ def check_fragments(job: Job, source: str) -> list[Problem]:
     if job.model.freezes:
         reason = "a job that trains few weights sends only these"
         conflicts.append((reason, f'set model.trained = "all", {or_unfragmented}'))
-    # SCAFFOLD sends this field, from which it computes its correction of the gradients.
+    # `scaffold` computes its correction from this field.
     if MEAN_GRADIENT in job.message_fields:
         reason = f"{job.algorithm.name} renews the correction of every weight in every round"
         conflicts.append((reason, f'take "dpsgd", {or_unfragmented}'))
@@ -158,7 +159,6 @@ def check_personal(job: Job, source: str) -> list[Problem]:
     if job.trains_script:
         reason = "a training script says itself what it sends"
         conflicts.append((reason, "leave it out, and write gossipd.attach(model[:-1])"))
-    # The model "values" is only a vector of numbers, for experiments with averaging.
     if job.model.name == "values":
         conflicts.append(("the model values has no layers", "leave it out"))
     if why := why_whole(job.message_fields):
@@ -196,7 +196,7 @@ def check_delay(job: Job, source: str) -> list[Problem]:
 
 
 def check_clock(job: Job, source: str) -> list[Problem]:
-    """Report the settings that conflict with rounds of a fixed duration (`training.round_s`)."""
+    """Report the settings that conflict with rounds by the clock (`training.round_s`)."""
     training = job.training
     name = job.algorithm.name
     conflicts = []
@@ -211,8 +211,8 @@ def check_clock(job: Job, source: str) -> list[Problem]:
         conflicts.append((reason, f"{without}, and set training.local_steps"))
     if training.mode != "sync":
         conflicts.append(("is for sync mode: in async mode, no peer waits anyway", without))
-    # In a round of a fixed duration, the number of steps varies. That suits the algorithms whose
-    # local work is plain optimizer steps (`can_use_script`), and quasi-global momentum.
+    # The number of steps varies from round to round. That suits the same algorithms as a script
+    # does: those whose local work is plain optimizer steps, and quasi-global momentum.
     if is_code_reference(name):
         conflicts.append(("cannot scale the steps of an algorithm from outside", other_algorithm))
     elif name != QUASI_GLOBAL and not can_use_script(job.traits):
@@ -254,9 +254,7 @@ def check_scaling(job: Job, source: str) -> list[Problem]:
 
 
 def _is_gradient_tracking(traits: Traits) -> bool:
-    """Whether an algorithm is a gradient tracking method. Two families of algorithms keep a sum
-    over all peers constant: gradient tracking, and push-sum (the trait `pushes`).
-    """
+    """Only gradient tracking and push-sum keep a sum over all peers constant."""
     return traits.keeps_sum and not traits.pushes
 
 
@@ -301,7 +299,7 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
     if job.training.patience:
         message = "would tell the others how well the model does on this owner's records"
         problems.append(Problem(source, "training.patience", message, "leave it out"))
-    # `settle` is the number of final rounds in which the peers only average and do not train.
+    # In the last `settle` rounds, the peers only mix.
     if privacy.settle and job.training.mode == "async":
         hint = 'set training.mode = "sync", or leave it out'
         message = "in async mode a peer would not wait for the others"
@@ -314,6 +312,7 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
 
 
 def _unused_privacy_settings(job: Job, source: str) -> list[Problem]:
+    """Report the keys of [privacy] that a job sets although it is not private."""
     default = type(job.privacy)()
     message = "has no effect: this job has no privacy"
     hint = 'set privacy.mechanism = "records", or leave it out'
@@ -346,13 +345,14 @@ def weakness(job: Job) -> str:
 
 
 def _lost_accuracy(job: Job) -> str:
+    """Warn of a robust rule with messages that have only a part of the model, or return ''."""
     gossip = job.gossip
     form = "fragments" if gossip.fragments > 1 else "topk" if gossip.wire == "topk" else ""
     if not form or not job.robust.active or job.robust.rule == "mean":
         return ""
     return (
-        f"{form} with the rule {job.robust.rule} loses 7 to 14 points of accuracy if the owners'"
-        ' data are very different; gossip.wire = "int8" costs nothing (gossipd manual'
+        f"{form} with the rule {job.robust.rule} loses 7 to 14 points of accuracy if the"
+        ' owners\' data are very different; gossip.wire = "int8" costs nothing (gossipd manual'
         " measurements/speed)"
     )
 
@@ -365,16 +365,15 @@ def added_in_13(job: Job) -> list[str]:
     is_compressed = job.gossip.wire != "fp32"
     name = job.algorithm.name
     is_from_outside = job.algorithm.name not in TRAITS
-    # Version 12 allowed compression and fragments only with an algorithm that simply averages
-    # models, with equal weights, and without a robust rule. It also refused weighting by records,
-    # and a script with an algorithm that has its own update rule (the trait `own_steps`).
+    # Version 12 allowed compression and fragments only with equal weights, without a robust rule,
+    # and with an algorithm that only averages models. Code from outside says so by `over_rounds`.
     algorithm_fits = averages_steps(job.message_fields) or (
         is_from_outside and job.traits.over_rounds
     )
     may_compress = algorithm_fits and job.algorithm.weighting == "equal" and not job.robust.active
     if weighs_records(job):
         return [f"algorithm.weighting=samples with {name}"]
-    if job.trains_script and job.traits.own_steps:
+    if job.trains_script and job.traits.own_steps:  # the algorithm has its own update rule
         return [f"algorithm {job.algorithm.name} with training scripts"]
     if (is_compressed or gossip.fragments > 1) and not may_compress:
         other = "[robust]" if job.robust.active else f"algorithm {job.algorithm.name}"

@@ -22,7 +22,7 @@ TORCHVISION = {
     "fashion-mnist": "FashionMNIST/raw",
     "cifar10": "cifar-10-batches-py",
 }
-# Up to 0.6.0, an owner who typed one of these names meant a folder. It still does if there is one.
+# Up to 0.6.0, these names were no data sets. So a folder with such a name still takes precedence.
 MAY_BE_FOLDERS = ("fashion-mnist", "cifar10")
 BUILT_IN = ("digits", "two-moons", *TORCHVISION, "none")  # their records never change
 SOURCES = (*BUILT_IN, OWN)  # the sources that are just a name, without a path
@@ -36,8 +36,8 @@ TABLES = {
     *(".sav", ".zsav", ".dta", ".sas7bdat", ".xpt"),
 }
 PACKED = {".zip", ".gz", ".bz2", ".xz", ".zst", ".lz4"}  # extensions of compressed files
-# A large table can be a folder of Parquet files. Files whose names end like this may
-# be in that folder too, and are ignored: notes, and files that gossipd or the system writes.
+# The endings of the files that a folder of Parquet files may have too: documentation, and files
+# that gossipd or the system writes.
 BESIDE_PARQUET = (
     "readme",
     ".md",
@@ -50,8 +50,8 @@ BESIDE_PARQUET = (
     "thumbs.db",
     "desktop.ini",
 )
-# An owner allows jobs to download a data set by putting its name from here into `learner.allow`.
-# That setting also lists code references, but none looks like these names.
+# For each data set, the name by which an owner's setting `learner.allow` permits its download.
+# That setting also lists code references, which never look like these names.
 DOWNLOADS = {source: f"{source}-download" for source in TORCHVISION}
 
 

@@ -37,6 +37,7 @@ PLAIN = "dpsgd"
 # The keys of [algorithm] that gossipd may choose.
 NAME = "name"
 WEIGHTING = "weighting"
+# Two reasons why a job does not get scaffold.
 CONTINUES = "it continues an earlier run; for scaffold, submit it with --fresh"
 TOO_OLD = "the gossipd of {} is too old for scaffold"
 
@@ -51,7 +52,7 @@ class ScriptTraits:
 
 def open_keys(job: Job) -> tuple[str, ...]:
     """Return the keys of [algorithm] that a job's file leaves to gossipd."""
-    written = job.algorithm_keys
+    written = job.algorithm_keys  # None if the file leaves nothing open
     if written is None or NAME in written or not job.trains:
         return ()
     return (NAME,) if WEIGHTING in written else (NAME, WEIGHTING)
@@ -62,6 +63,7 @@ def as_submitted(job: Job) -> dict[str, Any]:
     keys. Settings that 0.4.0 lacks are left out while they have their defaults, so that a daemon of
     that release can read the table too.
     """
+    # EXPERIMENTS_SINCE is the first protocol version after that release.
     table = table_without(
         job, lambda setting, value: setting.since >= EXPERIMENTS_SINCE and value == setting.default
     )
@@ -75,8 +77,8 @@ def as_submitted(job: Job) -> dict[str, Any]:
     if job.leaves_plan:
         table["plan"] = {}  # an empty section leaves the plan to gossipd
     if job.names_graph:
-        # The daemon takes a [gossip] with all keys for a program's copy, which leaves the graph
-        # open. So drop one key, which has its default.
+        # The user has chosen the default graph on purpose. If [gossip] had all keys, the daemon
+        # would assume that a program wrote them, and choose the graph itself. So drop one default.
         del table["gossip"]["mixing"]
     plain: dict[str, Any] = json.loads(json.dumps(table))  # with lists in place of tuples
     return plain
@@ -109,7 +111,7 @@ def choose(
         return continued or plain, f"scaffold does not go with {_obstacle(job, problems[0].key)}"
     if continued is not None and continued.algorithm.name != SCAFFOLD:
         return continued, CONTINUES
-    if older_member:
+    if older_member:  # a member may know scaffold, but not yet together with a delay
         condition = " with a delay" if job.training.delay else ""
         return plain, TOO_OLD.format(older_member) + condition
     if continued is not None:

@@ -1,12 +1,11 @@
 """Decides the form of an exchange's messages and the next turn, for daemons and the laboratory.
 
-Before each exchange, every member tells its partners its `MemberState`. No member coordinates: each
-decides by the same rule from the same states. Members that have heard different states choose
-different forms or spans. They then lose an exchange, and `learner.job.agreement` reunites them.
-
-That is so if all members exchange with all (`is_with_all`), and so may keep a joint model.
-Otherwise each member plans for itself, from its neighbours' states, and sends changes of its public
-copy.
+Before each exchange, every member tells its partners its `MemberState`. No member coordinates.
+- If all members exchange with all (`is_with_all`), they may keep a joint model. Each decides by the
+  same rule from the same states. Members that have heard different states decide differently and
+  lose an exchange. `learner.job.agreement` then reunites them.
+- Otherwise each member plans for itself, from its neighbours' states. It compresses by sending
+  changes of its public copy.
 """
 
 from __future__ import annotations
@@ -50,10 +49,10 @@ class Decision:
     next_turn: Turn = field(default_factory=Turn)
     slowest: str = ""  # the member whose line is clearly the slowest
     partial_exchanges: int = 0  # in a row, up to this one
-    agreement: Agreement | None = None  # if changes of a joint model are sent
+    agreement: Agreement | None = None  # the holders and entrants, if they send changes
     disbelieved: tuple[str, ...] = ()  # the members whose times several others contradict
     wants_copies: bool = False  # whether this peer would send changes of its copy
-    keeps_copies: bool = False  # whether this peer or a neighbour would
+    keeps_copies: bool = False  # whether this peer or a neighbour wants copies
     # The peers with which this peer exchanges; None for its neighbours in the job's graph.
     partners: tuple[str, ...] | None = None
     own: MemberState | None = field(default=None, compare=False)  # as the partners know it
@@ -68,9 +67,9 @@ class Decision:
         return replace(self, form=Whole(), bits=0.0, partners=())
 
     def needs_kernels(self, *, is_with_all: bool) -> bool:
-        """Whether this peer may have to encode or decode more than plain gossip does."""
-        # A model that all have, such as the initial one, stands in for a missing copy. So a
-        # neighbour can send changes of it before it has said that it wants copies.
+        """Whether this peer may need the compiled code for compression (`learner.kernels`)."""
+        # A joint model (`reference_digest`), such as the initial one, stands in for a missing copy.
+        # So a neighbour can send changes of it before it has said that it wants copies.
         may_get_changes = (
             not is_with_all and self.own is not None and bool(self.own.reference_digest)
         )
@@ -85,6 +84,7 @@ class Decision:
         if their senders disagree on whether the mean is a joint model."""
         if isinstance(self.form, ChangesOfJoint):
             return form == self.form
+        # Changes of a copy need that very copy, and cannot go into a new joint model.
         if isinstance(form, ChangesOfCopy) and self.own and self.form != WholeForJoint():
             return bool(form.name) and form.name == self.own.copy_of(sender)
         return isinstance(form, Whole | WholeForJoint)
@@ -92,7 +92,7 @@ class Decision:
     def row(
         self, job: Job, of_graph: MixingRow, *, me: str, records_of: Callable[[str], int]
     ) -> MixingRow:
-        """Return the row to mix by: `of_graph`, with the form of this peer's message.
+        """Return the mixing weights: the graph's row `of_graph`, with the form of the own message.
 
         For a joint model, all members must use the same weights. So each gets 1, or its number of
         records, in place of the graph's weight. `Lags.weigh` later scales their sum to 1.
@@ -101,9 +101,10 @@ class Decision:
             weight_of = records_of if weighs_records(job) else lambda member: 1
             weights = {sender: weight_of(sender) for sender in of_graph.weights}
             return MixingRow(weight_of(me), weights, self.form, of_graph.forms)
-        if job.gossip.sends_changes:
+        if job.gossip.sends_changes:  # `gossip.wire` is topk or sparse
             forms = dict.fromkeys(of_graph.weights, TopKChanges())
             return replace(of_graph, own_form=TopKChanges(), forms=forms)
+        # While copies are in use, a whole message also sets them.
         has_changes = any(isinstance(form, ChangesOfCopy) for form in of_graph.forms.values())
         if self.form == Whole() and (self.keeps_copies or has_changes):
             return replace(of_graph, own_form=WholeForCopy())
@@ -128,7 +129,11 @@ def decide(
     """Plan the exchange for which this peer (`me`) has told its state.
 
     `states` also has the newest state of each partner. `rounds_left` counts the rounds after this
-    exchange, and `last` is the previous decision.
+    exchange, and `last` is the previous decision. The result is the first of these that applies:
+    1. no exchange, if this peer is behind its partners;
+    2. without `is_with_all`: changes of this peer's public copy, or else a whole message;
+    3. changes of the joint model, if there are holders and their plan compresses;
+    4. a whole message. If the plan compresses, the mean becomes a new joint model.
     """
     own = states[me]
     shortest_turn = next_turn(job, Plan(), overlap=own.overlap, rounds_left=rounds_left)
@@ -139,7 +144,7 @@ def decide(
     if is_with_all and most_ahead >= min(2, counts[own.round]):
         return Decision(next_turn=shortest_turn, partners=())
     states = {member: state for member, state in states.items() if state.round == own.round}
-    # Neighbours that plan separately could not agree on a span.
+    # Neighbours that plan separately could not agree on a span of several rounds.
     workload = replace(
         workload,
         can_span=workload.can_span and is_with_all,
@@ -166,12 +171,14 @@ def decide(
         return gossip
 
     agreement = agreement_at(me, states)
+    # The exchange is partial if the members reach different sets of members (`group_digest`).
+    # Those that the holders refuse as entrants do not count.
     refused = agreement.refused if agreement else frozenset()
     if len({states[member].group for member in states.keys() - refused}) > 1:
         gossip = replace(gossip, partial_exchanges=last.partial_exchanges + 1)
     do_all_agree = agreement is not None and agreement.holders == states.keys()
     if agreement and (do_all_agree or gossip.partial_exchanges <= MAX_PARTIAL_EXCHANGES):
-        # Only the holders' states are sure to have reached all members in time.
+        # Plan again from the holders' states, because only these are sure to have reached all.
         of_holders = {member: states[member] for member in agreement.holders}
         joint_bits, turn = _plan(job, workload, of_holders, me=me, rounds_left=rounds_left)
         if joint_bits:
@@ -184,8 +191,8 @@ def decide(
                 partners=tuple(sorted(agreement.members - {me})),
             )
             return joint if me in agreement.members else joint.sitting_out()
-    # The members get no new joint model while they do not all reach each other. One partial
-    # exchange does not show that: a member may have sent its state just before another one joined.
+    # Make no new joint model while the members do not all reach each other. Ignore the first
+    # partial exchange, because a member may have sent its state just before another one joined.
     if gossip.partial_exchanges > 1:
         return replace(gossip, next_turn=shortest_turn)
     return replace(gossip, form=WholeForJoint(), partners=tuple(others)) if bits else gossip
@@ -200,9 +207,9 @@ def _disbelieved(states: Mapping[str, MemberState]) -> tuple[str, ...]:
 def _plan(
     job: Job, workload: Workload, states: Mapping[str, MemberState], *, me: str, rounds_left: int
 ) -> tuple[float, Turn]:
-    """Return the bits per weight for this peer (0 for no compression), and the next turn. A peer
-    without a state gets the fewest bits of any member."""
-    states = credible(states)
+    """Return the bits per weight for this peer (0 for no compression), and the next turn. If
+    `states` lacks this peer, as for an entrant, it gets the fewest bits of any member."""
+    states = credible(states)  # without the measurements that the others contradict
     members = sorted(states)
     all_states = states.values()
     owners = [
@@ -211,7 +218,7 @@ def _plan(
     may_overlap = can_overlap(job) and all(state.follows_plan for state in all_states)
     if len(members) == 1:
         plan = Plan()
-    elif job.plan.is_fixed:  # use it as far as the members can follow it
+    elif job.plan.is_fixed:  # the job's own plan, as far as the members can follow it
         plan = Plan(
             (job.plan.bits,) * len(members) if job.plan.bits and workload.can_compress else ()
         )
@@ -222,6 +229,7 @@ def _plan(
     else:
         plan = plan_exchange(replace(workload, can_span=workload.can_span and may_overlap), owners)
 
+    # The most steps that a member takes during this exchange, within the job's limit.
     overlap = min(job.plan.overlap, max(state.overlap for state in all_states))
     turn = next_turn(job, plan, overlap=overlap, rounds_left=rounds_left)
     bits = dict(zip(members, plan.bits, strict=False))
@@ -237,8 +245,8 @@ def _slowest(states: Mapping[str, MemberState]) -> str:
     """Return the member whose messages all travel at less than half the rate of the messages
     between the other members, or ''.
 
-    Messages to that member are not compared if possible, because its line may also slow down what
-    it receives.
+    Its line may also slow down what it receives. So the messages to that member are compared only
+    if there are no others.
     """
     rates = {
         (sender, receiver): state.rates[sender]

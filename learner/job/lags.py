@@ -19,7 +19,7 @@ Rules kept here:
 - a joint model is the mean of the active peers, or of all peers if none is active;
 - jobs with a robust rule ignore lags. Without its idle honest partners, or without its own model, a
   peer could have a majority of Byzantine messages;
-- peers of a protocol version before IDLE_SINCE announce no lag, and count as active;
+- peers of older protocol versions announce no lag, and count as active;
 - a round that sends only compressed changes (`gossip.wire` topk and sparse, or a plan) has no
   earlier messages to compare with. Unless the graph is complete, idle peers take the mean of all
   their partners, and keep their usual weight.
@@ -35,8 +35,8 @@ from learner.job.fields import mixes_by_graph
 from learner.job.forms import JointForm, MixingRow, Whole
 from learner.job.settings import Job
 
-# The limit for the sum of the weights of differences. Differences act one round late, so with a sum
-# of 1 the models would oscillate for ever. Half of that leaves room for quasi-global momentum.
+# The limit for the sum of all w. Differences act one round late, so with a sum of 1 the models
+# would oscillate for ever. The limit is half of that, to leave room for quasi-global momentum.
 MAX_COMPARED = 0.5
 # The same limit at an idle peer, which replaces its model by its neighbours' models. Two such
 # neighbours oscillate if the sum is 1/2 or more.
@@ -72,11 +72,11 @@ class Lags:
 
     def __init__(self, job: Job) -> None:
         self._job = job
-        # By fragment: the last round whose steps are in the model, and this peer's last message.
+        # For each fragment, the last round whose steps are in it. Round r sends fragment r % count.
         self._stepped = [0] * job.gossip.fragments
+        # This peer's last message of each fragment. To save memory, it is kept only in the rounds
+        # before `_keeps_until`.
         self._previous: dict[int, OwnMessage] = {}
-        # The round until which `_previous` is filled, so that it takes memory only while peers are
-        # idle.
         self._keeps_until = 0
 
     def forget_messages(self) -> None:
@@ -93,7 +93,6 @@ class Lags:
         """Return the lag of this peer's message of round `number`."""
         if not heeds_lags(self._job, number):
             return 0
-        # `number % fragments` is this round's fragment.
         return max(0, number - self._stepped[number % len(self._stepped)])
 
     def weigh(
@@ -108,7 +107,7 @@ class Lags:
     ) -> MixingRow:
         """Return the row of round `number`, with changed weights if the senders' `lags` differ from
         that of this peer's `message`. `period` and `is_complete` describe the graph."""
-        if isinstance(row.own_form, JointForm):
+        if isinstance(row.own_form, JointForm):  # the mean is a joint model
             self.forget_messages()
             active = [peer for peer, lag in lags.items() if not lag]
             if active or not self.own(number):
@@ -173,6 +172,7 @@ def _weighed(
     difference_weights = capped(
         difference_weights, MAX_COMPARED_IDLE if is_behind else MAX_COMPARED
     )
+    # A difference subtracts as much weight as it adds, so it does not lower `own_weight`.
     return replace(
         row,
         weights=dict.fromkeys(stepped, 0.0) | newest_weights | difference_weights,

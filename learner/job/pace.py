@@ -13,9 +13,9 @@ learning rates. So a peer does as much of the scaling as it can by adjusting its
 Rules kept here:
 - the effective steps are the harmonic mean of the paces, so the peers' scales are 1 on average.
   FedNova's arithmetic mean would stretch the mean update beyond what any peer has tried;
-- they are also limited so that the slowest peer stretches its update by at most MAX_EXPECTED_SCALE.
-  A peer that is slower than it announced stretches by at most MAX_SCALE, whatever the others claim,
-  and so has less influence;
+- the effective steps are lowered until the slowest peer's scale is at most MAX_EXPECTED_SCALE;
+- no scale exceeds MAX_SCALE, whatever the others claim. So a peer that is much slower than it has
+  announced has less influence;
 - a pace names the round from which it counts, so a peer that gets it early does not use it early;
 - a pace that is not repeated expires, so a peer that has left or pauses does not slow the others.
 """
@@ -30,14 +30,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import median_high, median_low
 
-# A step that would just reach a minimum stays stable up to twice its length. A slow peer both
-# raises its learning rate and stretches its update, so MAX_SCALE is 2 × 2. MAX_EXPECTED_SCALE
-# leaves room for a varying number of steps.
+# A step that would just reach a minimum stays stable up to twice its length. A slow peer may double
+# both its learning rate and then its update, so MAX_SCALE is 2 × 2. MAX_EXPECTED_SCALE is lower,
+# because a peer may take fewer steps than it has announced.
 MAX_EXPECTED_SCALE = 3.0
 MAX_SCALE = 4.0
 MIN_SHARE = 0.1  # the smallest factor of the learning rate, so that steps are not lost to rounding
 MAX_STEPS = 10**8  # in one round; a larger claim is not believed
-# With a robust rule, no peer counts as slower than the median peer by more than this factor.
+# With a robust rule, no peer counts as slower than the median peer by more than this factor. So a
+# Byzantine peer cannot shrink all updates at will by claiming to be slow.
 MAX_SLOWDOWN = 4
 # A peer announces the median steps of its last RECENT rounds when that median has changed by more
 # than TOLERANCE. It repeats the announcement once both REPEAT_ROUNDS and REPEAT_S have passed. An
@@ -60,7 +61,7 @@ class Pace:
 
     since: int  # the first round for which `steps` counts
     steps: int  # the steps in each round
-    before: int = 0  # the steps in earlier rounds; 0 if unknown
+    before: int = 0  # the steps in each round before `since`; 0 if unknown
 
     @property
     def text(self) -> str:
@@ -125,9 +126,9 @@ class ScriptTurns:
 def effect(steps: int, momentum: float) -> float:
     """How far `steps` steps move along a constant gradient, in units of the learning rate.
 
-    This is ‖a‖₁ of FedNova. If Nesterov's `momentum` begins anew in each round, the first steps
-    move less than the later ones. If it is kept from round to round, all steps move equally far:
-    pass 0 then.
+    This is ‖a‖₁ of FedNova. `momentum` is the factor of a Nesterov momentum that begins anew in
+    each round, so that the first steps move less than the later ones. Pass 0 for a momentum that
+    is kept from round to round, because all steps then move equally far.
     """
     return (steps - carried(steps, momentum)) / (1 - momentum)
 

@@ -12,7 +12,7 @@ from learner.job.planning import Plan, Workload, longest_span
 from learner.job.settings import Gossip, Job
 from learner.schema import Problem
 
-ALGORITHMS = (SCAFFOLD, "dpsgd")  # that can have a plan
+ALGORITHMS = (SCAFFOLD, "dpsgd")  # the algorithms that can have a plan
 MAX_OWNERS = 16  # the most peers that keep a joint model
 # Graphs whose edges are the same in each round, and carry messages both ways.
 STEADY_TOPOLOGIES = (
@@ -75,14 +75,14 @@ def has_default_graph(job: Job) -> bool:
 
 
 def has_joint_model(job: Job, owners: int) -> bool:
-    """Whether this number of owners all exchange with each other under a plan, and so keep a joint
-    model. Otherwise each owner sends its changes only to its neighbours in the job's graph.
+    """Whether so many owners keep a joint model under a plan, by all exchanging with each other.
+    Otherwise each owner sends its changes only to its neighbours in the job's graph.
     """
     return owners <= MAX_OWNERS and (has_default_graph(job) or job.gossip.topology == "complete")
 
 
 def leaves_graph(job: Job) -> bool:
-    """Whether a script's job leaves its graph open. With the automatic plan, gossipd chooses it."""
+    """Whether a script's job leaves its graph open, so that `topology_for` may choose it."""
     return job.trains_script and has_default_graph(job) and not job.names_graph
 
 
@@ -94,7 +94,7 @@ def topology_for(job: Job, owners: int) -> str:
 
 def with_chosen_graph(job: Job) -> Job:
     """For the laboratory: set the topology that a network of `partition.parts` daemons would
-    choose. `job` must come from its file, and so still show what is open."""
+    choose. `job` must come straight from its file, because a stored job has no open keys."""
     if not ((job.leaves_plan or job.plan.auto) and may_have_plan(job) and leaves_graph(job)):
         return job
     return replace(job, gossip=replace(job.gossip, topology=topology_for(job, job.partition.parts)))
@@ -112,7 +112,8 @@ def overlap_share(job: Job) -> float:
 
 
 def workload_of(job: Job, weights: int, whole_bytes: int) -> Workload:
-    """Describe a job to `plan_exchange`. A whole message of `weights` weights has `whole_bytes`."""
+    """Describe a job for `learner.job.planning`. `weights` is the number of exchanged weights, and
+    `whole_bytes` the size of an uncompressed message."""
     training = job.training
     return Workload(
         weights,
@@ -127,12 +128,12 @@ def workload_of(job: Job, weights: int, whole_bytes: int) -> Workload:
 def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:
     """Return the next turn, after an exchange during which `overlap` steps were taken.
 
-    Steps during an exchange belong to the turn after it, which must have at least one further step.
-    That sets this turn's minimum span, and limits its own overlap near the end of the run.
+    Steps during an exchange belong to the turn after it, which needs at least one further step.
     """
     steps = job.training.local_steps
-    min_span = overlap // steps + 1
+    min_span = overlap // steps + 1  # the fewest rounds with more than `overlap` steps
     span = max(1, min(rounds_left, max_span(job), max(plan.rounds, min_span)))
+    # The same rule limits this turn's own overlap near the end of the run.
     steps_after_turn = (rounds_left - span) * steps
     return Turn(span, max(0, min(plan.overlap, steps_after_turn - 1)))
 
@@ -158,6 +159,7 @@ def check_plan(job: Job, source: str) -> list[Problem]:
     if (plan.rounds > 1 or plan.overlap) and not can_overlap(job):
         message = "rounds and overlap are for scripts without training.round_s or training.delay"
         return [Problem(source, "plan", message, "leave them out")]
+    # Only owners with a joint model can agree on a span. `owners=2` tests only the graph.
     if plan.rounds > 1 and not has_joint_model(job, owners=2):
         message = "needs the default topology, or complete"
         return [Problem(source, "plan.rounds", message, "raise training.local_steps instead")]

@@ -1,8 +1,8 @@
 """Reads a job from TOML, JSON or a table (a dictionary), and checks it.
 
-A script's job may leave three things open: the algorithm, the run length, and the plan. Parsing
-gives every key a value, so this module records what was open in the job's fields `algorithm_keys`,
-`length_keys` and `leaves_plan`.
+A script's job may leave open its algorithm, run length, plan and graph. Parsing gives every key a
+value, so this module records what was open in the fields `algorithm_keys`, `length_keys`,
+`leaves_plan` and `names_graph`.
 
 Rules kept here:
 - a job from the network is checked as strictly as a file;
@@ -89,12 +89,13 @@ def job_from_table(
 
     A posted job (`is_posted`) must have its base pinned already. Its `training.best_by` and
     `data.event` are not checked, because earlier releases allowed more. The base of any other job
-    is pinned here; see `base_for` for that and for `bases_dir`. `shelf` is the name that
+    is pinned here, which may download it into `bases_dir` (`base_for`). `shelf` is the name that
     `bases_dir` had in 0.2.0.
     """
     job = _parsed(table, source, is_posted)
     base_name = job.model.base
     pinned = job.model.pinned
+    # A base from a local folder must be copied into `bases_dir`, even if it is pinned already.
     if not base_name or (pinned and not is_folder(base_name)):
         return job
     base = base_for(base_name, pinned, source, bases_dir or shelf)
@@ -114,7 +115,7 @@ def with_pin(table: dict[str, Any], *, source: str) -> dict[str, Any]:
 
 def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     """Fill in the defaults, parse and check a table, and record which keys it leaves to gossipd."""
-    if written_base(table):
+    if written_base(table):  # a job with a base has other defaults in [model]
         table = {**table, "model": {**MODEL_DEFAULTS, **table["model"]}}
     # `algorithm = "NAME"` is short for a section with only that name.
     if isinstance(name := table.get("algorithm"), str):
@@ -128,7 +129,7 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     written_training = table.get("training", {})
     table = with_defaults(table)  # those of secure aggregation
     job = parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
-    # The plan can be open only if the algorithm's name is too.
+    # A user who names the algorithm gets no plan without asking for one.
     leaves_name = algorithm_keys is not None and "name" not in algorithm_keys
     length_keys = None
     if job.trains_script and not is_posted:
@@ -144,12 +145,12 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
 
 def _with_script_defaults(table: dict[str, Any]) -> tuple[dict[str, Any], tuple[str, ...] | None]:
     """Return the table of a script's job with its defaults, and the keys that the user wrote in
-    [algorithm]. gossipd may choose the other keys later; None means that it has nothing to choose.
+    [algorithm]. gossipd may choose the other keys later. The keys are None if nothing is open.
     """
     algorithm = table.get("algorithm", {})
     table = {**SCRIPT_DEFAULTS, **table}
-    # Release 0.4.0 gave qg-dsgdm to every [algorithm] without a name. A section that sets that
-    # algorithm's parameter `mu` still means it, and so gets no other default.
+    # `mu` is a parameter of qg-dsgdm, which 0.4.0 gave to every [algorithm] without a name. So a
+    # section with `mu` keeps that algorithm.
     if not isinstance(algorithm, dict) or "mu" in algorithm:
         return table, None
     table["algorithm"] = {**SCRIPT_DEFAULTS["algorithm"], **algorithm}
@@ -170,8 +171,8 @@ def _leaves_plan(table: dict[str, Any]) -> bool:
 
 
 def _names_graph(table: dict[str, Any]) -> bool:
-    """Whether the user has chosen the graph. A [gossip] with all keys shows no choice, because a
-    program has written it."""
+    """Whether the user has chosen the graph. A [gossip] with all keys of the first release was
+    written by a program, and so does not count as a choice."""
     written = table.get("gossip", {}).keys()
     is_copy = all(setting.key in written for setting in declared(Gossip) if not setting.since)
     return not is_copy and bool({"topology", "degree"} & written)
@@ -201,8 +202,9 @@ def job_from_file(path: Path, *, bases_dir: Path | None = None) -> Job:
 def read_table(path: Path) -> dict[str, Any]:
     """Return the unchecked table of a job file. Raises SchemaError, OSError.
 
-    Paths are relative to the file. The code that `model.name` names, and the edges of the file
-    `gossip.network`, are read into the table. A folder in `model.base` gets its absolute path.
+    Paths are relative to the file. `with_code` reads the code that `model.name` names into the
+    table, and `located` makes a folder in `model.base` absolute. The file `gossip.network` is
+    replaced by its edges.
     """
     table = located(with_code(read_toml(path), beside(path.parent, str(path))), path.parent)
     gossip = table.get("gossip")
@@ -263,7 +265,7 @@ def _check_robust(job: Job, source: str) -> list[Problem]:
         problems.append(
             Problem(source, "robust.aggregator_info", "is required for rule byzfl", hint)
         )
-    # ByzFL's aggregators, as (the key, its value, the aggregators that this key may name).
+    # The rule byzfl names aggregators of the library ByzFL. Collect (key, value, allowed names).
     aggregators = []
     if robust.aggregator_info:
         aggregators.append(("aggregator_info", robust.aggregator_info, AGGREGATORS))
@@ -310,7 +312,8 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     )
     if pin_problems := check_pin(job.model.base, job.model.pinned, source):
         problems += pin_problems
-        job = replace(job, model=replace(job.model, pinned={}))  # `job.base` would raise
+        # Drop the invalid pin, on which `job.base` would raise in the later checks.
+        job = replace(job, model=replace(job.model, pinned={}))
     elif job.model.base:
         problems += check_use(as_table(job.model), as_table(job.data), source)
     name = job.model.name

@@ -1,11 +1,11 @@
 """The settings of a job.
 
 Each section of the job's file is a frozen dataclass, either here or in `learner.job.sections`.
-`learner.schema` explains `setting` and `found`, which declare their fields. The docstrings of the
-sections, and the help texts, become docs/reference/job.md. W is the mixing matrix.
+`learner.schema.setting` explains how their fields are declared. The docstrings of the sections, and
+the help texts, become docs/reference/job.md. W is the mixing matrix.
 
-A joining peer receives the job as canonical JSON. The settings of a single peer, such as the path
-of its data or its part, are not in the job but in that peer's configuration.
+The settings of a single peer, such as the path of its data or its part, are not in the job but in
+that peer's configuration.
 """
 
 from __future__ import annotations
@@ -73,14 +73,13 @@ RULES = (
 FEW_A_ROUND = ("one-peer-exponential", "base-k", "random-matching")
 # The fraction of a model's values that `gossip.wire = "sparse"` sends per round.
 SPARSE_FRACTION = 0.1
-# The default learning rate of a base as a fraction of the head's, by what is trained of the base. A
-# new head needs steps that would ruin pretrained weights. These are guesses, tried in short runs.
+# The default learning rate of a base as a fraction of the head's, by `model.trained`. A new head
+# needs a rate that would ruin pretrained weights. These are guesses, tried in short runs.
 BASE_SHARES = {"adapters": 0.1, "all": 0.01}
 
 
 def _named(default: str, help: str, known: tuple[str, ...], **more: Any) -> Any:
-    """A setting that names something built in, or code from outside
-    (docs/programming/algorithms.md)."""
+    """Declare a setting whose value is one of the `known` names, or a code reference."""
     also = "package.module:name", is_code_reference
     return setting(default, help, choices=known, also=also, **more)
 
@@ -258,18 +257,18 @@ class Gossip:
 
     @property
     def sends_changes(self) -> bool:
-        """Whether messages are the largest changes of copies that the neighbours hold."""
+        """Whether a message has only the largest changes of the sender's public copy."""
         return self.wire in ("topk", "sparse")
 
     @property
     def sent_fraction(self) -> float:
-        """The fraction of a model's values that is sent per round, if changes are."""
+        """With `sends_changes`, the fraction of a model's values that is sent per round."""
         return SPARSE_FRACTION if self.wire == "sparse" else self.fraction
 
     @property
     def own_graph(self) -> Callable[[int], object] | None:
-        """A topology from outside: called with the number of peers, it gives the edges; raises
-        LearnerError (job)."""
+        """The function of a topology from outside, or None. It takes the number of peers and
+        returns the edges, or raises LearnerError (job)."""
         if not is_code_reference(self.topology):
             return None
         return partial(call, self.topology, self.options)
@@ -308,7 +307,7 @@ class Robust:
 
     @property
     def active(self) -> bool:
-        """Whether anything but W's average is taken."""
+        """Whether a robust rule replaces the weighted average by W."""
         return (self.liars > 0 and self.rule != "mean") or is_code_reference(self.rule)
 
 
@@ -334,15 +333,13 @@ class Job:
     statistics: Statistics = section(Statistics)
     experiment: Experiment = section(Experiment)
     plan: PlanSettings = section(PlanSettings)
-    # The remaining fields record what the file of a script's job has left open.
-    # The keys that it has in [algorithm] (`learner.job.defaults`). None for other jobs, and for a
-    # posted job or its copy, which has all of them.
-    algorithm_keys: tuple[str, ...] | None = found(None)
+    # The remaining fields are no settings. `learner.job.reading` records in them what the file of a
+    # script's job has left open. The two tuples are None for other jobs, and for a posted job.
+    algorithm_keys: tuple[str, ...] | None = found(None)  # the file's keys in [algorithm]
     leaves_plan: bool = found(False)
-    # Whether it names gossip.topology or gossip.degree, although with their default values.
+    # Whether the file sets gossip.topology or gossip.degree, although to their default values.
     names_graph: bool = found(False)
-    # Its keys of the run length (`learner.job.lengths`). None for other jobs, and for a posted job.
-    length_keys: tuple[str, ...] | None = found(None)
+    length_keys: tuple[str, ...] | None = found(None)  # the file's keys of the run length
 
     @property
     def has_statistics(self) -> bool:
@@ -352,7 +349,7 @@ class Job:
 
     @property
     def trains(self) -> bool:
-        """Whether it trains a model."""
+        """Whether the job trains a model, and does not only compute statistics."""
         return not self.statistics.only
 
     def rests(self, round: int) -> bool:
@@ -415,16 +412,16 @@ class Job:
 
     @property
     def only_averages(self) -> bool:
-        """Whether a round averages the models by W, and the algorithm tolerates small changes of
-        the models (the trait `over_rounds`).
+        """Whether a round averages the models by W, and the algorithm tolerates small further
+        changes of the models, as from a late exchange (the trait `over_rounds`).
         """
         has_graph_weights = self.algorithm.weighting != "quality"
         return self.traits.over_rounds and has_graph_weights and not self.robust.active
 
     @property
     def accelerates(self) -> bool:
-        """Whether `algorithm.contraction` may be in use: by consensus, or by a class from outside
-        that takes its own steps. The other algorithms ignore it."""
+        """Whether Chebyshev acceleration (`algorithm.contraction`) may be in use. Only consensus,
+        and a class from outside with its own update rule (`own_steps`), can have it."""
         name = self.algorithm.name
         may_use = name == "consensus" or (is_code_reference(name) and self.traits.own_steps)
         return may_use and self.algorithm.contraction > 0
@@ -439,25 +436,28 @@ class Job:
 
     @property
     def exchanges_over_rounds(self) -> bool:
-        """Whether two neighbours still exchange models if a transfer takes longer than a round.
+        """Whether two neighbours still mix if a transfer takes longer than a round.
 
-        If not, they do not mix at all. That is so in these cases, among others:
+        They cannot in these cases, among others:
         - a robust rule has to compare models of the same round;
         - fragments of different rounds are different parts of the model;
-        - a script that computes its momentum from the change of its weights would take such an
+        - a script that computes its momentum from the change of its weights would mistake the late
           exchange for a part of that change.
         """
         has_script_momentum = self.trains_script and self.traits.own_steps
         # Weighting by samples needs different weights at the two peers. But a class from outside
-        # may apply such an exchange with its own method `meet`, which gives both the same weight.
+        # may mix a late exchange in its own method `meet`, which gives both the same weight.
         is_from_outside = is_code_reference(self.algorithm.name)
         needs_unequal_weights = is_from_outside and self.algorithm.weighting == "samples"
         is_plain = self.only_averages and not self.accelerates and not needs_unequal_weights
         return is_plain and self.gossip.fragments == 1 and not has_script_momentum
 
     def to_json(self) -> str:
-        """Canonical JSON: equal jobs give equal text. A setting that came after the first release
-        is left out while it has its default, so that all releases give a job the same digest."""
+        """Return the canonical JSON that peers receive: equal jobs give equal text.
+
+        A setting that came after the first release is left out while it has its default, so that
+        all releases give a job the same digest.
+        """
         table = table_without(self, lambda entry, value: entry.since > 0 and value == entry.default)
         # With a base, `model.trained` has another default, so its value must always be written.
         if self.model.base:
@@ -473,8 +473,8 @@ class Job:
         return not model.base and (model.freezes or bool(model.personal) or self.trains_script)
 
     def frozen_by(self, version: int) -> Job:
-        """Return the job with this version of `model.freezing`. Only AS_RELEASED, the rule of
-        gossipd 0.1, is written into the job, because the newest is the default.
+        """Return the job with this version of `model.freezing`. The newest version is the default,
+        so only the rule of gossipd 0.1 (AS_RELEASED) changes the job.
         """
         if version != AS_RELEASED or not self.depends_on_freezing:
             return self
@@ -490,7 +490,7 @@ class Job:
         return hashlib.sha256(self.to_json().encode()).hexdigest()[:16]
 
     def is_same_training(self, other: Job) -> bool:
-        """Whether the later job can continue the earlier one. They may differ only in settings that
+        """Whether one job can continue the other's training. They may differ only in settings that
         are marked `continues`, such as the name or the number of rounds."""
         own_table, other_table = (
             table_without(job, lambda entry, _: entry.continues) for job in (self, other)
@@ -499,16 +499,16 @@ class Job:
 
     @property
     def base(self) -> Base | None:
-        """The base, once it is pinned, as it is in every job that a peer runs."""
+        """The pinned base, or None. In a job that a peer runs, a base is always pinned."""
         return Base.read(self.model.pinned) if self.model.pinned else None
 
     @property
     def brings_code(self) -> bool:
-        """Whether the model's code is a part of the job."""
+        """Whether the model's source code travels with the job."""
         return is_brought(self.model.name)
 
     def local_names(self, *, own_data: bool = False) -> tuple[str, ...]:
-        """What this job would access on a peer's machine: code that it imports
+        """Name what this job would access on a peer's machine: code that it imports
         (`package.module:name`), paths that it reads (`folder:PATH`), and a data set's download.
         With `own_data` the peer has its own data source, and the job's is not used."""
         source = self.data.source

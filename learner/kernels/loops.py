@@ -1,10 +1,7 @@
 """The kernels. All arithmetic is float32, and the arrays of a call belong to the same block.
 
-Read two modules first. `learner.exchange.level_code` explains levels, quads, escapes and ZEROED,
-and `learner.algorithms.joint` the arithmetic of the last section.
-
 The kernels share one file with their constants, because numba's cache notices changes of this file
-only. `tests/learner/kernels/reference.py` says the same in NumPy.
+only. `tests/learner/kernels/reference.py` computes the same in NumPy.
 """
 
 from __future__ import annotations
@@ -19,17 +16,20 @@ from learner.kernels.blocks import Bytes, Floats, Halves, Levels
 from learner.kernels.compiling import inner, kernel
 
 FloatsOut = Floats  # a kernel may write only into arrays whose type ends in Out
-HalvesOut = Halves
+HalvesOut = Halves  # the bits of bfloat16 values, as uint16
 
 ZERO = float32(0)
 # Value i goes into the partial sum i % LANES. So a loop can use vector instructions of any width,
 # and still adds in the same order.
 LANES = 256
 
+# A value is sent as a whole multiple of a *step*, its *level* (`learner.exchange.level_code`). The
+# levels −1, 0 and 1 take a pair of bits, and four pairs make a byte, a *quad*. Any other level is
+# *escaped*: its pair is ESCAPE, and the level goes into a separate array.
 MAX_LEVEL = 127
-ZEROED = -128
+ZEROED = -128  # the level that makes a weight exactly zero at the receivers, as after pruning
 ESCAPE = 2
-WORD_LEVELS = 32  # in a *word*: 64 bits of quads, which are searched for escapes at once
+WORD_LEVELS = 32  # the levels in a *word*: 64 bits of quads, which are searched for escapes at once
 
 
 @inner
@@ -86,7 +86,7 @@ def survey(values: Floats) -> tuple[float, float]:
 
 @kernel
 def bounds_of(weights: Floats, start: Floats) -> tuple[float32, float32, bool]:
-    """Return the smallest and the largest weight, and whether all are as in `start`."""
+    """Return the smallest and the largest weight, and whether all weights equal `start`."""
     lows = numpy.zeros(LANES, float32)
     highs = numpy.zeros(LANES, float32)
     for i in range(LANES):
@@ -108,8 +108,8 @@ def quantize(
 ) -> tuple[Levels, float, float]:
     """Return the levels of `values`, padded to whole words, with Σ level · value and Σ level².
 
-    A magnitude is rounded up if its fraction of a step is at least round_up[i]. A value other than
-    zero gets the level ZEROED if its weight is zero.
+    `values` are changes of the model's `weights`. A magnitude is rounded up if its fraction of a
+    step is at least round_up[i]. A change whose weight is now zero gets the level ZEROED.
     """
     levels = numpy.zeros(len(values) + -len(values) % WORD_LEVELS, int8)
     products = numpy.zeros(LANES, float32)
@@ -192,8 +192,11 @@ def has_zeroed(escaped: Levels) -> bool:
 def add_decoded(
     total: FloatsOut, quads: Bytes, escaped: Levels, unit: float, reference: Floats, share: float
 ) -> None:
-    """Add share · level · unit to `total`, and −share · reference for ZEROED. `quads` must cover
-    `total`, and `escaped` must have at least the length `count_escapes`."""
+    """Decode a message, and add it to `total` with the mixing weight `share`.
+
+    A level decodes as level · unit, and ZEROED as −reference. `quads` must cover `total`, and
+    `escaped` must have at least `count_escapes(quads)` levels.
+    """
     fours = numpy.empty(len(quads), uint32)
     for i in range(len(quads)):
         quad = uint32(quads[i])
@@ -236,12 +239,13 @@ def add_within(total: FloatsOut, reference: Floats, low: float, high: float) -> 
         total[i] = high if value > high else value
 
 
-# The joint model and `scaffold`.
+# The joint model and `scaffold` (`learner.algorithms.joint`). `start` has the joint weights at the
+# start of the turn, `momentum` their last move, and beta · momentum is the lookahead.
 
 
 @inner
 def _reference(start: Any, momentum: Any, beta: float) -> Any:
-    """Return start + beta · momentum, with the product in bfloat16, as the steps get it."""
+    """Add the lookahead to `start`. It is rounded to bfloat16, as it is for the training steps."""
     return start + _wide(_narrow(_wide(momentum) * beta))
 
 
@@ -254,7 +258,7 @@ def _change(weight: Any, remainder: Any, reference: Any) -> Any:
 
 @kernel
 def reference_of(start: Floats, momentum: Halves, beta: float) -> Floats:
-    """Return the reference r: the joint weights `start`, plus the lookahead."""
+    """Return the reference: `start` plus the lookahead."""
     reference = numpy.empty(len(start), float32)
     for i in range(len(start)):
         reference[i] = _reference(start[i], momentum[i], beta)
@@ -281,7 +285,7 @@ def keep_change(weights: Floats, remainder: FloatsOut, reference: Floats) -> Non
 
 @kernel
 def tracker_of(gradient: Floats, correction: Halves, kept: float) -> Floats:
-    """Return gradient + kept · correction."""
+    """Return the tracker. `kept` is the fraction of the correction that outlasts a round."""
     tracker = numpy.empty(len(gradient), float32)
     for i in range(len(gradient)):
         tracker[i] = gradient[i] + _wide(correction[i]) * kept
@@ -297,7 +301,7 @@ def store(values: Floats, out: HalvesOut) -> None:
 
 @kernel
 def move(start: FloatsOut, momentum: HalvesOut, mixed: Floats) -> None:
-    """Set `start` to `mixed`, and `momentum` to that move."""
+    """Set `momentum` to mixed − start, and then `start` to `mixed`."""
     for i in range(len(start)):
         momentum[i] = _narrow(mixed[i] - start[i])
         start[i] = mixed[i]
