@@ -64,17 +64,18 @@ class Asynchronous:
         work: Sequence[float] = (),
         device: torch.device = CPU,
     ) -> None:
-        """`parts`: each peer's training samples, indices int64. `work`: the duration of each peer's
-        local work; default 1."""
+        """`parts` has the indices of each peer's training samples, int64. `work` has the duration
+        of each peer's local work, by default 1."""
         self.dataset = dataset
         self._weights = weights
         trainers = many_peers(job, dataset, parts, singly=True, device=device)
         self.peers = [algorithms.build(trainer, job) for trainer in trainers]
-        self._sites = Sites(job, parts)
+        self._sites = Sites(job, parts)  # the peers' numbers of records
         self._sites.add(range(len(parts)), weights)
         self._mixers = [Mixer(algorithm, algorithm.message_values) for algorithm in self.peers]
         self._work = list(work) or [1.0] * len(parts)
         sent_values = self.peers[0].part(1)
+        # The ranges of a message that are averaged as they were sent, such as gradients.
         self._not_additive = sent_values.not_additive
         self._wire = WireFormat(job.gossip.wire, sent_values, seed=job.seed)
         self._offered: dict[int, Tensor] = {}  # each peer's newest message, as the others see it
@@ -84,8 +85,8 @@ class Asynchronous:
         self.losses: list[float | None] = [None] * len(parts)
         self.keeps_local = False
         self.local: Tensor | None = None
-        # For each peer, the mean age of the adjustments that it has last added, in its own rounds.
-        # It is 0 for one from the round just before.
+        # For each peer, the mean age of the adjustments that it added last, in its own rounds. An
+        # adjustment from its previous round has the age 0.
         self.staleness: list[float] = [0.0] * len(parts)
         self.round = 0  # the simulated time, which is not any peer's number of rounds
         # A heap of (the time at which a peer finishes its current work, that peer).
@@ -129,8 +130,7 @@ class Asynchronous:
             time, peer = heapq.heappop(self._queue)
             self._complete_round(peer)
             heapq.heappush(self._queue, (time + self._work[peer], peer))
-        # `local` is meant for the models before the exchange, but async peers have no such common
-        # moment.
+        # Async peers have no common moment before the exchange, so take their current models.
         self.local = self.x.clone() if self.keeps_local else None
 
     def finish(self) -> bool:
@@ -154,7 +154,7 @@ class Asynchronous:
         # `snapshot` takes the local optimizer steps, and returns the message.
         own = dense(round_of(algorithm).snapshot(number), algorithm.message_values)
         mixed = self._mixed(peer, number, own)
-        # The neighbours see the new message as it is after encoding and decoding.
+        # The neighbours see the mixed message, with the rounding of `gossip.wire`.
         sent = self._wire.encode(offered(own, mixed, self._not_additive), part=peer, round=number)
         self._offered[peer] = self._wire.decode(sent, 1)[0]
         round_of(algorithm).apply(mixed)
@@ -169,6 +169,7 @@ class Asynchronous:
         """Exchange a peer's new message with its neighbours. `number` is the peer's round."""
         rows = self._weights.at(number).rows  # rows[receiver][sender] is a mixing weight
         for other, weight in rows[peer].items():
+            # Skip a neighbour that has no message yet, or whose last adjustment is still pending.
             if other not in self._offered or other in self._pending[peer]:
                 continue
             reverse_weight = rows[other].get(peer)

@@ -1,8 +1,7 @@
 """Compares four ways to train a script, for `gossipd local --compare`.
 
-The ways are each owner alone, federated averaging, gossipd, and all data pooled. If the request has
-an uplink speed, gossipd's way gets the plan that real peers would choose for that speed. The module
-runs as a program:
+The ways are each owner alone, federated averaging, gossipd, and all data pooled. The module runs as
+a program:
 
     python -m learner.lab.comparison
 
@@ -47,8 +46,9 @@ NO_METRICS = (
     "there is nothing to compare: the script's `evaluate` has given no finite metric. In a Flower"
     " app, the ClientApp has to evaluate, and the strategy has to ask it to"
 )
-CURVE_POINTS = 20
-# The rounds of a *probe*, a short run that only measures. The first has no changes to compress yet.
+CURVE_POINTS = 20  # the evaluations in a run, if the request wants learning curves
+# The rounds of a *probe*, a short run that only measures. It needs several, because the first
+# exchange has no changes to compress.
 PROBE_ROUNDS = 4
 
 
@@ -64,7 +64,7 @@ class _Comparison:
     ) -> None:
         self._request = request
         self._job = job
-        self._mirrors = mirrors
+        self._mirrors = mirrors  # gives each owner its own copy of the script's folder
         self._script = Script(request.file, request.arguments, request.config)
         self._on_progress = on_progress
         # The initial weights of the first way, from which all later ways start. None before that.
@@ -145,9 +145,10 @@ class _Comparison:
         return self._request.uplink_mbit * 1e6 / 8
 
     def _with_plan(self) -> Job:
-        """Return the job with the plan that real peers would choose for the request's uplink. Two
-        short probe runs, with and without compression, measure the size of a message and gossipd's
-        own work.
+        """Return the job with the plan that real peers would choose for the request's uplink.
+
+        Two probes, with and without compression, measure the size of a message and the CPU time of
+        an exchange (`work_s`). A job that would get no automatic plan is returned as it is.
         """
         job = self._job
         owners = job.partition.parts
@@ -157,7 +158,7 @@ class _Comparison:
         short = replace(
             job,
             training=replace(job.training, rounds=PROBE_ROUNDS, merge="never"),
-            length_keys=None,
+            length_keys=None,  # so that the script cannot choose the run length
         )
         whole = self._run("gossipd", replace(short, plan=PlanSettings()), is_probe=True)
         if not whole.follows_plans or whole.error or self._first_weights is None:
@@ -196,9 +197,8 @@ class _Comparison:
         exchanges_s = outcome.bytes_sent / self._bytes_per_s
         if way != "gossipd":
             return steps_s + exchanges_s
-        # For gossipd, add its own work in each round, and subtract the time for which training
-        # overlaps with an exchange. There is one exchange in `plan.rounds` rounds, and the last
-        # exchange has no steps to overlap with.
+        # For gossipd, add its CPU time in each round, and subtract the overlap. There is one
+        # exchange in `plan.rounds` rounds, and the last exchange has no steps to overlap with.
         job = outcome.job
         rounds = max(outcome.steps) / job.training.local_steps
         exchanges_s += rounds * outcome.work_s

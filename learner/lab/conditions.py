@@ -113,11 +113,12 @@ class Conditions:
         yield from self._impossible_order(events, count)
 
     def _impossible_order(self, events: list[Event], count: int) -> Iterator[str]:
+        """Replay the events in their order, and yield the first that cannot happen."""
         present = set(range(count)) - set(self.absent)
         if not present:
             yield "absent: at least one peer must be present at the start"
             return
-        # Within a round, peers join before others leave (`Faults.churn`).
+        # Sort by round, and then "joins" before "leaves", as `Faults.churn` applies them.
         for action, (at, peer) in sorted(events, key=lambda event: (event[1][0], event[0])):
             if (peer in present) == (action == "joins"):
                 hint = "; list it in absent, or let it leave before" if action == "joins" else ""
@@ -171,7 +172,7 @@ class Faults:
         return min((at for at in rounds if at > round), default=None)
 
     def without_failed(self, weights: Round, *, push: bool, round: int = 1) -> Round:
-        """Return a round's matrix without the exchanges that fail. `push` is true for push-sum."""
+        """Return a round's matrix without the transfers that fail. `push` is true for push-sum."""
         return weights.without(self.failed(weights, round), push=push)
 
     def failed(self, weights: Round, round: int) -> set[tuple[int, int]]:

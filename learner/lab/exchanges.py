@@ -30,7 +30,7 @@ from learner.session.local_model import take_steps
 
 
 class _Peer:
-    """A learner's exchange, and what its daemon would keep."""
+    """One simulated peer: its learner's exchange, and the state that its daemon would keep."""
 
     def __init__(self, number: int, algorithm: Algorithm) -> None:
         self.number = number
@@ -40,13 +40,13 @@ class _Peer:
         self.lags = Lags(algorithm.settings)
         self.decision = Decision()
         self.message = NO_PAYLOAD
-        self.scaling = damping.Scaling()  # as it is announced
-        self.history = History(0)
-        self.in_reach: list[str] = []  # the members whose states it has got
+        self.scaling = damping.Scaling()  # the factors of scaffold's steps, as it announces them
+        self.history = History(0)  # of earlier exchanges; it decides which entrants are refused
+        self.in_reach: list[str] = []  # the members whose states it got before this exchange
         self.begin_turn(1)
 
     def begin_turn(self, first_round: int) -> None:
-        """Take the turn that the last decision has named."""
+        """Begin the turn that the last decision has named. It ends with `exchange_round`."""
         is_planned = self.algorithm.settings.plan.is_fixed
         self.turn = self.decision.next_turn if is_planned else UNPLANNED
         self.exchange_round = first_round + self.turn.span - 1
@@ -68,7 +68,8 @@ class _Peer:
         )
 
     def enter(self, agreement: Agreement, state: memoryview) -> None:
-        """Take a holder's joint state."""
+        """As an entrant, take the joint model from a holder's `state`. After a network split, this
+        peer keeps a share of its own model."""
         completed = self.exchange_round - self.turn.span
         share = self.history.own_share(agreement.holders, round=completed)
         self.exchange.joint.take_state(TakeJointState(agreement.digest, share), state)
@@ -83,7 +84,7 @@ class _Peer:
 
 
 class RealExchanges(Lockstep):
-    """Synchronous peers without liars and slow lines. Each is its own peer batch (`singly`)."""
+    """Sync peers without liars and slow lines. Each must be its own peer batch."""
 
     @cached_property
     def _peers(self) -> list[_Peer]:
@@ -114,7 +115,7 @@ class RealExchanges(Lockstep):
         self._take_losses()  # some algorithms take steps after the mixing
 
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
-        """A peer that joins or returns has a new daemon and a new learner."""
+        """Also reset the state of a peer that joins or returns, as a new daemon would."""
         super()._bootstrap(peer, newcomers)
         self._peers[peer] = _Peer(peer, self.peer_batches[peer])
         self._peers[peer].exchange.on_model_replaced()
@@ -124,6 +125,7 @@ class RealExchanges(Lockstep):
             other.history.on_restarted(self._peers[peer].name)
 
     def _train_turn(self, peer: _Peer) -> None:
+        """Take all steps of the peer's turn, and prepare its message."""
         self._sites.tell(peer.algorithm.trainer)
         command = RunLocal(self.round, rests=self._job.rests(self.round), turn=peer.turn)
         message = take_steps(command, peer.algorithm, peer.exchange)
@@ -139,6 +141,7 @@ class RealExchanges(Lockstep):
     def _plan(self, due: Sequence[_Peer], graph: Round) -> None:
         """Let each peer decide from the states that reach it, and encode its message."""
         is_with_all = has_joint_model(self._job, len(self.present))
+        # Within its side, a peer reaches all others, or else its neighbours in the graph.
         partners = {}
         for side in self._faults.sides(self.round):
             for number in side:
@@ -169,7 +172,7 @@ class RealExchanges(Lockstep):
     def _transfers(self, due: Sequence[_Peer], graph: Round) -> Round:
         """Return the graph of the messages that arrive in a form that their receiver can mix.
         Counts the sent bytes."""
-        graph = Round(list(graph.rows), list(graph.own))
+        graph = Round(list(graph.rows), list(graph.own))  # a copy, because the original is cached
         side_of = {
             number: side for side in map(set, self._faults.sides(self.round)) for number in side
         }
@@ -192,7 +195,8 @@ class RealExchanges(Lockstep):
     def _mix(
         self, peer: _Peer, graph: Round, messages: Mapping[str, memoryview], lags: Mapping[str, int]
     ) -> None:
-        """Let a peer mix the messages that have reached it."""
+        """Let a peer mix the messages that have reached it. Its decision, and then the lags, may
+        change the graph's weights."""
         weights = graph.rows[peer.number]
         senders = [self._peers[number] for number in sorted(weights)]
         row = MixingRow(
@@ -210,7 +214,7 @@ class RealExchanges(Lockstep):
             period=self._weights.period,
             is_complete=self._is_complete,
         )
-        if self._job.runs_ahead(self.round):
+        if self._job.runs_ahead(self.round):  # the steps of `training.delay`
             round_of(peer.algorithm).overlap()
         received = {name: messages[name] for name in row.weights}
         scaling = damping.agreed(

@@ -46,7 +46,7 @@ from learner.lab.script_run import run_script
 from learner.lab.scripts.script import Script, ScriptSettings, check_script
 from learner.schema import Problem, SchemaError, as_table, found, parse, section, setting
 
-LANDSCAPES = ("random", "models", "paths")
+LANDSCAPES = ("random", "models", "paths")  # the kinds of plots of the loss landscape
 MAX_RUNS = 100_000  # a month, if one takes half a minute
 
 
@@ -93,18 +93,18 @@ class Spec:
     """All that is needed for one run of an experiment: one point of the grid, kind and seed."""
 
     point: dict[str, Any]  # the value of each key of the grid
-    kind: str  # gossip, local, centralized or federated
+    kind: str  # one of KINDS
     job: Job  # the job, with the point's values and the seed filled in
-    conditions: Conditions  # the simulated network faults
+    conditions: Conditions
     federation: Federation  # the server's settings; only the kind federated uses them
-    liars: Liars  # the Byzantine peers
+    liars: Liars
     data_dir: str  # the folder with data sets; '' for the default one
     snapshots: int = 0  # the number of rounds in which all models are stored
     script: Script | None = None  # the user's training script; None for the built-in trainer
 
     @property
     def label(self) -> str:
-        """The point's values and the kind as a short text, such as 'ring, gtadam, 0.01'."""
+        """The point's values, and the kind of a baseline, such as 'ring, 0.01, local'."""
         words = [str(value) for value in self.point.values()]
         if self.kind != "gossip" or not words:
             words.append(self.kind)
@@ -116,6 +116,7 @@ def load(path: Path) -> Experiment:
     toml = read_table(path)
     job_file = toml.get("job_file")
     overrides = toml.get("job", {})
+    # A base in a local folder is relative to the file that names it.
     if isinstance(overrides, dict) and written_base(overrides):
         overrides = located(overrides, path.parent)
         toml = {**toml, "job": overrides}
@@ -143,12 +144,13 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
     runs = []
     # Each base is pinned only once, so that all runs with that base use the same version.
     pins: dict[str, dict[str, Any]] = {}
-    # Measures and loss landscapes are computed from stored models, so they need a snapshot.
+    # Measures and loss landscapes are computed from stored models, so store at least one round's.
     needs_models = experiment.measures or experiment.landscapes
     snapshots = max(experiment.snapshots, 1 if needs_models else 0)
     seed_overrides = [{"seed": seed} for seed in experiment.seeds] or [{}]
     for point, kind, seed_override in itertools.product(points, experiment.kinds, seed_overrides):
         where = f"{source} at {point}" if point else source
+        # Write the point's values into the job, or into the sections [liars] and [script].
         toml = {
             "job": experiment.job,
             "liars": as_table(experiment.liars),
@@ -171,8 +173,10 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
         liars = parse(Liars, toml["liars"], source=where)
         script = _script_of(script_settings, experiment, job, liars, where)
         simulated = experiment.conditions, experiment.federation, liars
+        # Choose the graph now, because a stored job no longer shows what its file left open. A
+        # folder is a Flower app, which gets no plan and so keeps its graph.
         if script is not None and kind == "gossip" and not script.path.is_dir():
-            job = with_chosen_graph(job)  # a stored job no longer tells what its file left open
+            job = with_chosen_graph(job)
         runs.append(Spec(point, kind, job, *simulated, data_dir, snapshots, script))
     return runs
 
@@ -283,7 +287,7 @@ class Line:
     """
 
     point: dict[str, Any]  # the value of each key of the grid
-    kind: str  # gossip, local, centralized or federated
+    kind: str  # one of KINDS
     accuracy: float  # the mean over all runs; a run that diverged counts as 0
     spread: float | None  # the sample standard deviation of the accuracy; None with one seed
     worst: float  # the accuracy of the least accurate peer in any run that did not diverge

@@ -6,7 +6,7 @@ Rules kept here:
 - in each round a random fraction of the clients trains the server's model. Some of them drop out,
   and the others answer;
 - clients start each round with a fresh optimizer, except scripts, which keep their own;
-- the job's `algorithm` and `gossip` do not count;
+- the job's [algorithm] and [gossip] are ignored;
 - the server's model becomes the average of the clients' models, weighted by their samples;
 - if fewer clients than the threshold answer, the server's model does not change.
 
@@ -105,7 +105,7 @@ class Federated:
         self._sites = Sites(job, parts)  # tells the trainers how many records all clients have
         self._sites.add(range(len(parts)))
         self._random = seeds.generator(job.seed, seeds.SHARED, "federation")
-        self.model = self._trainers[0].x[:1].to(CPU, copy=True)
+        self.model = self._trainers[0].x[:1].to(CPU, copy=True)  # the server's, float32 [1, d]
         self.round = 0
         self.void = 0  # the number of rounds with too few answers
         self.losses: list[float | None] = [None]  # one entry: the clients' mean training loss
@@ -181,7 +181,8 @@ class Federated:
         return sorted(clients[stays].tolist())
 
     def _trainers_of(self, answering: list[int]) -> Sequence[LocalTraining]:
-        if len(self._trainers) == 1:  # it also trains the other clients, whose models are not used
+        # A single trainer also trains the clients that do not answer. Their models are not used.
+        if len(self._trainers) == 1:
             return self._trainers
         return [self._trainers[client] for client in answering]
 

@@ -6,8 +6,7 @@ Rules kept here:
 - an attacker knows all honest messages of the round before it sends its own (the worst case);
 - `Liars.peers` are peers of the graph, which train and mix like the others. `Liars.each` is the
   number of added attackers, which have the numbers −1, −2, …;
-- an added attacker gets the weight of an honest neighbour that has as many neighbours as the
-  victim.
+- a victim weighs an added attacker like an honest neighbour that has the victim's degree.
 """
 
 from __future__ import annotations
@@ -126,10 +125,12 @@ class Inboxes:
         added = list(range(-1, -1 - self._each, -1))
         full_knowledge = self._knowledge(messages[honest], full, honest, number)
         forged: dict[tuple[int, int], Tensor] = {}
-        # Attackers with the same victims send the same messages, unless the attack `varies`.
+        # Attackers with the same victims send the same messages, unless the attack `varies` from
+        # one attacker to the next.
         forged_by_victims: dict[tuple[int, ...], list[Tensor]] = {}
         for attacker in [*added, *sorted(self._attackers & active)]:
-            # A victim is identified by its index in `honest`, which is its row in `Knowledge`.
+            # A victim is identified by its index in `honest`, which is its row in `Knowledge`. All
+            # honest peers are victims of an added attacker.
             rows = [
                 row
                 for row, peer in enumerate(honest)

@@ -1,16 +1,15 @@
 """Simulates sync peers: in each round all train, and then all mix at once.
 
-`round_of(batch)` has the two verbs of a peer batch: `snapshot` trains and returns the messages, and
-`apply` updates the models from the mixed messages. With top-k, the senders' public copies are mixed
-in place of their messages.
+`round_of(batch).snapshot` trains a peer batch and returns its messages, and `.apply` updates its
+models from the mixed messages. With top-k (`gossip.wire` topk or sparse), the senders' public
+copies are mixed in place of their messages.
 
 Rules kept here:
 - the algorithm objects are the same as on a real network. Only the exchange differs, because all
   messages are in one matrix;
 - a joining peer starts from the average of its neighbours' models. As on a real network, each
   neighbour has the weight samples × (1 + rounds done);
-- the state of an absent peer does not change;
-- a peer's records count in the total of all peers from its first round on (`learner.lab.sites`).
+- the state of an absent peer does not change.
 """
 
 from __future__ import annotations
@@ -54,10 +53,7 @@ ADDED_LIAR = -1  # the sender's number for an added liar
 
 
 class Lockstep:
-    """All n peers of a synchronous run. It implements `learner.lab.run.Peers`.
-
-    `bytes_sent` has, for each peer, the total that it has sent to all its receivers.
-    """
+    """All n peers of a synchronous run. It implements `learner.lab.run.Peers`."""
 
     def __init__(
         self,
@@ -77,8 +73,7 @@ class Lockstep:
 
         - `parts`: the indices of each peer's training samples, int64;
         - `alone`: the peers do not learn each other's numbers of records, as in a baseline;
-        - `singly`: each peer gets its own algorithm object, even if the conditions do not require
-          that;
+        - `singly`: each peer is its own peer batch, even if the conditions do not require that;
         - `trainers`: one for each peer, to replace the trainers that the job describes.
         """
         if liars.flip_labels:
@@ -91,6 +86,7 @@ class Lockstep:
         singly = singly or conditions.churns or (alone and are_announced(job)) or by_clock
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
         self.peer_batches = [algorithms.build(trainer, job) for trainer in trainers]
+        # Simulates the time, and the peers' paces in rounds by the clock.
         self.paces = Paces(job, self.peer_batches, conditions.work, alone=alone)
         # Each peer has its own mixing rule, because a rule that a user has written may keep state.
         self._rules = [rule_of(job) for _ in parts]
@@ -107,16 +103,17 @@ class Lockstep:
             initial = torch.cat([batch.as_message() for batch in self.peer_batches])
             self._copies = {peer: Copy(row, NO_PLACES) for peer, row in enumerate(initial)}
         self._samples = [len(part) for part in parts]
+        # The numbers of records that the peers announce. Each counts from its peer's first round.
         self._sites = Sites(job, parts, liars=liars)
         if not alone:
             self._sites.add(self.present, weights)
         self._alone = alone
-        # Only in a merge that weighs the peers by their records: see `Round.by_masses`.
+        # In a merge by records, how many records each model stands for (`Round.by_masses`).
         self._masses: list[float] = []
         # The rounds of training in each model. A joining peer takes the number from its neighbours.
         self._rounds_done = [0] * len(parts)
         self.for_each: ForEach = map  # runs a function on all batches; the caller may replace it
-        self.bytes_sent = [0] * len(parts)
+        self.bytes_sent = [0] * len(parts)  # by each peer, to all its receivers together
         self.message_bytes = 0  # the size of one message in the last exchange
         self.round = 0
         # Selects the mixing matrix: the number of the round, or of the exchange within the merge.
@@ -171,7 +168,7 @@ class Lockstep:
         self.round += 1
         self._matrix_number = self.round
         self._apply_churn()
-        self._complete_exchanges()
+        self._complete_exchanges()  # those over slow lines
 
         self.paces.before(self.round, self._sites)
         presence = self._batches_and_presence(self.present)
@@ -193,7 +190,7 @@ class Lockstep:
 
         for (batch, is_present), rows in zip(presence, self._by_batch(mixed), strict=True):
             if is_present:
-                if self._job.runs_ahead(self.round):
+                if self._job.runs_ahead(self.round):  # the steps of `training.delay`
                     round_of(batch).overlap()
                 round_of(batch).apply(rows)
                 batch.trainer.check()
@@ -221,7 +218,7 @@ class Lockstep:
         self.peer_batches = [Consensus(batch.trainer, job) for batch in self.peer_batches]
         self._top_k = None
         self._slow_lines = SlowLines((), 1)  # in the merge, peers wait for slow lines
-        if self._mixes_per_peer:
+        if self._mixes_per_peer:  # a robust rule gives no exact average, so keep the job's graph
             max_exchanges = robust_exchanges(len(self.present))
         else:
             # Switch to a cycle of `period` matrices that gives the exact average. Failed exchanges
@@ -314,7 +311,8 @@ class Lockstep:
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
         """Give a joining peer its donors' average model. `newcomers` are all that join now."""
         done = self._rounds_done[peer]
-        # A peer that has missed only one round keeps its model, unless it has never trained.
+        # A donor must be two rounds ahead, or one if this peer has never trained. Without enough
+        # donors, the peer keeps its model.
         min_rounds = done + 2 if done else 1
         donors = [
             other
@@ -343,7 +341,7 @@ class Lockstep:
 
     def _as_sent(self, messages: Tensor) -> Tensor:
         """Return the messages as they arrive, after the compression of `gossip.wire`."""
-        sent_values = self.peer_batches[0].part(1)  # as of round 1
+        sent_values = self.peer_batches[0].part(1)  # describes the values in round 1's message
         gossip = self._job.gossip
         if gossip.sends_changes:
             return self._as_copied(messages, sent_values.exact)
@@ -438,8 +436,8 @@ class Lockstep:
         return mixed
 
     def _copy_of(self, sender: int, message: Tensor) -> Copy:
-        """Return a sender's public copy. A Byzantine sender claims that it has sent all values of
-        its `message` in this round.
+        """Return a sender's public copy. A liar's copy is its `message`, and it claims that it has
+        just sent all values, so that they get the full step.
         """
         if sender in self._inboxes.honest:
             return self._copies[sender]
@@ -447,8 +445,8 @@ class Lockstep:
         return Copy(message, torch.arange(self._top_k.compared))
 
     def _reweighed(self, matrix: Tensor, message: Tensor) -> Tensor:
-        """Let the algorithm change the mixing matrix. It decides by the *scalars*, single numbers
-        that each peer appends to its message.
+        """Let the algorithm change the mixing matrix. It decides by the scalars at the end of each
+        message, such as the sender's loss.
         """
         scalars = message[:, -len(self.peer_batches[0].scalars) :]
         dense_matrix = (matrix.to_dense() if matrix.layout != torch.strided else matrix).double()

@@ -174,7 +174,7 @@ def run(
     If training diverges, the run ends, and the outcome's `error` has the reason. Raises
     LearnerError for a job that cannot run.
     """
-    job = with_wire(job, chosen(job).wire)  # settle the encoding of messages, as a daemon does
+    job = with_wire(job, chosen(job).wire)  # resolve `gossip.wire = "auto"`, as a daemon does
     began = time.perf_counter()
     outcome = Outcome(job, kind, threads=threads)
     with torch_threads(threads), explaining_gpu_memory(LESS_MEMORY):
@@ -259,7 +259,7 @@ def _train(
         if start is not None and peers.local is not None:
             outcome.snapshots.append(Snapshot(number, start, peers.local, peers.x.clone()))
         is_last = number == rounds or is_over()
-        # A run that ends early still gets a last snapshot, with its final models at all moments.
+        # A run that ends early still gets a last snapshot, with its final models in all 3 fields.
         if is_last and snapshots and number not in snapshot_rounds:
             outcome.snapshots.append(Snapshot(number, *(peers.x.clone() for _ in range(3))))
         if number % evaluate_every == 0 or is_last:
@@ -270,7 +270,8 @@ def _train(
 
 
 def _finish(peers: Peers, outcome: Outcome) -> None:
-    """Call the algorithm's `finish` hook. If it has one, measure the last round again."""
+    """Call the algorithm's `finish` hook, if it has one. The hook may change the models, so measure
+    the last round again."""
     try:
         if isinstance(peers, Lockstep | Asynchronous) and peers.finish():
             outcome.rounds[-1] = measure(peers)
@@ -285,7 +286,7 @@ def _merge(peers: Peers, outcome: Outcome) -> None:
     assert isinstance(peers, Lockstep)
     if models_sent := peers.merge():  # 0 if the models were equal already
         outcome.models_sent += models_sent
-        # On the axis of rounds, each model that a peer has sent in the merge counts as one round.
+        # Number that round as if each model that a peer has sent in the merge had taken a round.
         merged = replace(measure(peers), round=peers.round + models_sent)
         outcome.rounds.append(merged)
 
@@ -440,7 +441,8 @@ def _check_async_conditions(conditions: Conditions) -> None:
 
 
 def _runs_with_liars(traits: Traits) -> bool:
-    """Gradient tracking has no robust rule, but may be run with liars for comparison."""
+    """Whether an algorithm can be simulated with liars. Gradient tracking supports no robust rule,
+    but is allowed for comparison."""
     is_gradient_tracking = traits.keeps_sum and not traits.pushes
     return traits.robust or is_gradient_tracking
 
@@ -492,7 +494,8 @@ def _values_or_empty(values: list[float | None]) -> list[float]:
 
 
 def _centralized(job: Job, count: int) -> Job:
-    """Return the job for one peer that replaces `count` peers."""
+    """Return the job for one peer that replaces `count` peers. It has all their batches in one, and
+    the learning rate that `optimizer.scaling` would give them."""
     training = replace(job.training, batch_size=job.training.batch_size * count, mode="sync")
     lr = job.optimizer.lr * job.optimizer.factor(count)
     return replace(job, training=training, optimizer=replace(job.optimizer, lr=lr))

@@ -1,8 +1,7 @@
 """Runs a job in the laboratory with a script.
 
 Each simulated owner has its own process of the script (`learner.lab.scripts`). Before the run, the
-first owner's script reports its run length and its abilities in a proposal, from which the job is
-completed.
+first owner's script reports its run length and its abilities. This proposal completes the job.
 
 | kind | what the owners do |
 |---|---|
@@ -62,14 +61,13 @@ class ScriptOutcome(Outcome):
     chosen. Its `metrics` are means over the owners, and its `warning` is all `notes` in one text.
     """
 
-    steps: list[int] = field(default_factory=list)  # The number of steps of each owner.
-    step_s: float = 0.0  # The median time of a step at the slowest owner.
-    work_s: float = 0.0  # The CPU time that gossipd needs for one owner's round.
-    message_bytes: int = 0  # The size of the last whole message.
-    # Whether all scripts can follow a plan.
-    follows_plans: bool = False
-    first_weights: Tensor | None = None  # The initial model, float32 [1, d].
-    notes: list[str] = field(default_factory=list)  # Remarks about the run, for the user.
+    steps: list[int] = field(default_factory=list)  # the number of steps of each owner
+    step_s: float = 0.0  # the median time of a step at the slowest owner
+    work_s: float = 0.0  # the CPU time that gossipd needs for one owner's round
+    message_bytes: int = 0  # the size of the last whole message
+    follows_plans: bool = False  # whether all scripts support a plan's spans and overlap
+    first_weights: Tensor | None = None  # the initial model, float32 [1, d]
+    notes: list[str] = field(default_factory=list)  # remarks about the run, for the user
 
 
 def run_script(
@@ -150,7 +148,7 @@ def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes:
     """
     length = proposal.job["training"]
     training = replace(written.training, rounds=length["rounds"], local_steps=length["local_steps"])
-    # Each owner has a part, even if the job splits nothing.
+    # Replace the partition's kind "none" by the default, so that each owner has a part.
     job = replace(written, training=training, partition=Partition(parts=written.partition.parts))
     if kind == "gossip":
         return _as_on_a_network(job, script, proposal, notes)
@@ -191,7 +189,7 @@ def _as_on_a_network(job: Job, script: Script, proposal: Proposal, notes: list[s
         job, reason = choose(job, open_algorithm_keys, script=traits)
         if reason:
             notes.append(f"the algorithm is {job.algorithm.name}, not scaffold: {reason}")
-    if proposal.has_single_steps:  # a Flower client gets no plan
+    if proposal.has_single_steps:  # false for a Flower client, which gets no plan
         job = with_chosen_graph(job)
     training = replace(job.training, merge=job.training.merge or "end")
     return with_wire(replace(job, training=training), chosen(job).wire)
@@ -270,8 +268,8 @@ class _PooledScripts(Lockstep):
         return message[steps == steps.max()].mean(0).expand_as(message).clone()
 
     def step(self) -> None:
-        """Do one round. Raises CannotPool if it had several steps, and no gradients were
-        averaged.
+        """Do one round. Raises CannotPool if no script has pooled any gradients, unless a round is
+        a single step, after which the weights are averaged anyway.
         """
         self._pool.begin_round(self.present)
         super().step()
@@ -280,11 +278,13 @@ class _PooledScripts(Lockstep):
 
 
 def _have_ended(owners: Owners, peers: Lockstep | Federated) -> bool:
+    """Whether the scripts of all present owners have stopped training."""
     numbers = peers.present if isinstance(peers, Lockstep) else range(peers.count)
     return all(owners.trainers[number].has_ended for number in numbers)
 
 
 def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federated) -> None:
+    """Write the measured steps, bytes, metrics and notes into `outcome`."""
     trainers = owners.trainers
     outcome.steps = [trainer.steps for trainer in trainers]
     step_times_s = [trainer.step_times_s or [0.0] for trainer in trainers]
@@ -312,6 +312,6 @@ def _main_metric(metrics: dict[str, float], job: Job) -> str:
     """Name the most important metric. That is `training.best_by` if the script reports it, and
     otherwise the first of `metrics`. The loss is taken only if there is no other metric.
     """
-    # A leading "-" is not a part of the metric's name.
+    # The "-" only says that smaller values are better.
     candidates = (job.training.best_by.removeprefix("-"), *metrics)
     return next((name for name in candidates if name in metrics and name != "loss"), "loss")

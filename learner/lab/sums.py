@@ -7,8 +7,8 @@ Rules kept here, as on a real network:
   member at once;
 - a late peer is left out, unless there is no sum without it. In a cut network, the largest side
   trains. A peer that was left out takes the joint model as soon as it can;
-- a round ends only if there is a sum group. Otherwise the peers wait until the conditions change.
-  Waiting takes no rounds, so the simulation skips to the next join, leave or end of a cut;
+- without a sum group, the peers wait and the round does not end. The simulation then skips ahead in
+  the conditions, to the next join, leave or end of a cut;
 - the peers wait for slow lines, which cost time but change no model.
 """
 
@@ -69,8 +69,7 @@ class MaskedSums(Lockstep):
         self._values = JointValues(self.peer_batches[0])  # selects the values that go into a sum
         self._joint = self._values.take(self.x)[0].clone()
         self._known_members = set(self.present)  # all peers that have been present so far
-        # The round that the schedule of the conditions has reached. It is ahead of `round` after
-        # the peers have waited.
+        # The round whose joins, leaves and cuts apply now. It is ahead of `round` after a wait.
         self._schedule_round = 0
         self.group: list[int] = []  # the members of the last sum
         self.bytes_sent = [0] * self.count  # of all shares and slices, for each peer
@@ -86,6 +85,7 @@ class MaskedSums(Lockstep):
             if (later := self._faults.next_change(self._schedule_round)) is None:
                 raise LearnerError("job", self._why_stuck())
             self._advance_conditions(later)
+        # Advance the simulated time. A slow line of any member delays the whole sum.
         is_slow = not set(self._conditions.slow).isdisjoint(self.group)
         self.paces.after(
             self.round, self.group, transfer=self._conditions.slow_rounds if is_slow else 0.0
@@ -145,6 +145,7 @@ class MaskedSums(Lockstep):
         if there are too few.
         """
         group = sorted(ready)
+        # A sum that lacks a known member leaves out the peers whose updates repeat.
         if set(group) != self._known_members:
             group = [peer for peer in group if not self._why_update_repeats(peer)]
         return group if len(group) >= self._job.peers_needed else []
@@ -158,19 +159,18 @@ class MaskedSums(Lockstep):
 
         `messages` is float32 [n, m]. Returns the averaged message for each peer, in the same shape.
         """
-        # `mean` starts as the old joint model. `joint` shares its memory, and `add_mean` updates
-        # it.
+        # `mean` starts as the old joint model, and `add_mean` updates it through the view `joint`.
         mean = self._values.as_message(self._joint[None])[0]
         joint = mean.numpy()
-        words = self._values.words  # the layout of a message as integers
+        words = self._values.words  # how a message's values are encoded as integers
         group = self.group
         try:
             updates = {peer: Update(messages[peer].numpy(), joint, words) for peer in group}
         except SumFailed as error:
             reason = f"{error}: training diverged in round {self.round}; lower the learning rate"
             raise LearnerError("model", reason) from None
-        # A term is what all members know of one member: its public key, its weight, and bounds on
-        # its update. `shares[peer][place]` is what `peer` sends to the member `group[place]`.
+        # A member's *term* is what all know of it: its public key, its weight, and bounds on its
+        # update. `shares[peer][place]` is the masked share that `peer` sends to `group[place]`.
         terms = [updates[peer].term(str(peer), self._sites.of(peer)) for peer in group]
         shares = {peer: updates[peer].mask(terms, b"laboratory") for peer in group}
         slices = []
@@ -183,7 +183,8 @@ class MaskedSums(Lockstep):
         self._values.mend(mean)  # rounding can make a BatchNorm variance negative
         self._joint = mean[: len(self._joint)]
         mixed = mean.repeat(self.count, 1)
-        # `scaffold` also averages gradients. Each member adds its own rounding error to their mean.
+        # `scaffold` also averages gradients. Each member adds its own rounding error to their mean,
+        # or its correction would cancel a gradient that was rounded to 0.
         for peer in group:
             updates[peer].keep_gradients(terms, mixed[peer].numpy())
         return mixed

@@ -1,7 +1,7 @@
 """Builds the laboratory's mixing matrices, from the same graphs and weights as on a real network.
 
-W[i, j] is the weight that peer i gives to the message of peer j. *Neighbours outside the graph* are
-added liars (`learner.lab.liars`).
+W[i, j] is the weight that peer i gives to the message of peer j. The added liars are called
+*extra* neighbours here.
 
 This is the only module of `learner` that imports `overlay`. It uses only the pure graph functions,
 which need no links or members.
@@ -43,12 +43,13 @@ Row = dict[int, float]  # the weights that one peer gives to its neighbours, by 
 
 @dataclass(eq=False)
 class Round:
-    """The mixing matrix W of one round. Its rows sum to 1; for push-sum its columns do."""
+    """The mixing matrix W of one round. Its rows sum to 1. For push-sum, in which a peer splits its
+    message among its receivers, its columns do."""
 
     rows: list[Row]  # `rows[i]` has the weights that peer i gives to the messages of others
     own: list[float]  # `own[i]` is the weight that peer i gives to its own message
-    # `extra[i]` is the weight that peer i gives to each neighbour outside the graph. It is empty
-    # unless there are such neighbours, and peers are weighted by their records.
+    # `extra[i]` is the weight that peer i gives to each extra neighbour. It is filled only if peers
+    # are weighted by their records.
     extra: list[float] = field(default_factory=list)
 
     def without(self, missing: set[tuple[int, int]], *, push: bool = False) -> Round:
@@ -117,7 +118,7 @@ class Mixing(Protocol):
 
     def set_sizes(self, sizes: Mapping[int, int]) -> None:
         """From now on, weigh the peers by these numbers of records, so that each record counts the
-        same. A neighbour outside the graph counts as much as the largest peer.
+        same. An extra neighbour counts as much as the largest peer.
         """
 
     @property
@@ -189,8 +190,7 @@ class Weights:
           numbers;
         - `seed`: stands for the network's id. Graphs are built from *rings*, which are
           pseudo-random orders of the peers, and `names` and `seed` determine these orders;
-        - `extra_neighbours`: the number of neighbours outside the graph that every peer has. Their
-          weight is included in `Round.own`.
+        - `extra_neighbours`: how many every peer has. Their weight is included in `Round.own`.
 
         Raises ValueError for an unknown topology, and LearnerError (job) if the job's edges name
         another number of peers.
@@ -225,10 +225,10 @@ class Weights:
         self._topology: Topology = make(
             choice, self._rings, self._is_present, lambda name: None, seed=seed
         )
-        # How the weights follow from the degrees.
+        # How `mixing_row` computes the weights from the degrees: "metropolis", "uniform" or "push".
         self._rule = "push" if job.traits.pushes else gossip.mixing
         self._sizes: Mapping[int, int] = {}  # each peer's records; empty if all count the same
-        # The matrices built so far, by their step in the period.
+        # The matrices built so far, by their *step*: their index in the period, from 0.
         self._cached_rounds: dict[int, Round] = {}
 
     def set_sizes(self, sizes: Mapping[int, int]) -> None:
@@ -270,7 +270,7 @@ class Weights:
         return sorted(self._numbers[name] for name in self._topology.links(self._names[peer]))
 
     def _make(self, step: int) -> Round:
-        """Build the matrix for one step of the period, counted from 0."""
+        """Build the matrix for one step of the period."""
         # Each peer's senders, with the weight that the graph prescribes for each, or None.
         graph_rows = [
             {self._numbers[other]: w for other, w in self._topology.row(name, step).items()}
@@ -289,7 +289,7 @@ class Weights:
             return self._by_records(graph_rows)
         matrix = Round([], [])
         for peer, row in enumerate(graph_rows):
-            # With push-sum, a peer splits its message among its receivers, so their number counts.
+            # A peer's degree is the number of its senders, but with push-sum of its receivers.
             degree = (
                 out_degrees[peer] if self._rule == "push" else len(row) + self._extra_neighbours
             )
@@ -306,13 +306,13 @@ class Weights:
         max(v[i], v[j]), which keeps the size-weighted mean of the models. On a complete graph,
         these are FedAvg's weights. Weights that the graph prescribes enter W and v as factors.
         """
-        # Neighbours outside the graph get the numbers −1, −2, …, and the size of the largest peer.
+        # The extra neighbours get the numbers −1, −2, …, and the size of the largest peer.
         outside_sizes = dict.fromkeys(range(-self._extra_neighbours, 0), max(self._sizes.values()))
         own_sizes = [self._sizes.get(peer, 1) for peer in range(len(graph_rows))]
         neighbour_sizes = [
             {other: own_sizes[other] for other in row} | outside_sizes for row in graph_rows
         ]
-        # This is v. The neighbours outside the graph count in it, but get no entry in `rows`.
+        # This is v. The extra neighbours count in it, but get no entry in `rows`.
         records_nearby = list(map(records_around, own_sizes, neighbour_sizes, graph_rows))
         rows = [
             weights_by_records(

@@ -7,7 +7,7 @@ Rules kept here:
 - no script is told that the run has finished. Its process is killed instead, so that it does not
   save the model of a mere trial. The code after a script's training loop runs only if that loop
   ends before the run does;
-- if a script fails, the run ends with an error that has the script's last lines of output.
+- a script that fails ends the run, and the error has its last output.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Proposal:
     has_samples: bool  # whether it has told its number of training samples
     has_gradients: bool  # whether its model has PyTorch parameters that need gradients
     has_single_steps: bool  # whether it can stop after any step; a Flower client cannot
-    asked_for_part_at: float  # when it has called `gossipd.part` or `gossipd.split`; 0 for never
+    asked_for_part_at: float  # the Unix time of its `gossipd.part` or `gossipd.split`; 0 for never
     steps: int  # the number of steps that it wants; 0 if that is unknown
 
     @classmethod
@@ -84,7 +84,8 @@ class Proposal:
 class Owner(ScriptTrainer):
     """The trainer that controls one owner's script.
 
-    From the base class come `_server`, the connection to the script, and `_script`, with its hello.
+    The base class has `_server`, the connection to the script, and `_script`, the script's state
+    with its hello.
     """
 
     def __init__(
@@ -93,7 +94,7 @@ class Owner(ScriptTrainer):
         """Wait until the script has attached. Raises LearnerError."""
         self.number = number
         self.process = process
-        self.writes_log = folder / WRITES_LOG
+        self.writes_log = folder / WRITES_LOG  # what the script writes outside its folder
         self.steps = 0  # in all turns so far
         self.step_times_s: list[float] = []  # for each turn, the duration of one step
         self.guard_warnings: list[str] = []
@@ -146,13 +147,13 @@ class Owner(ScriptTrainer):
             raise self._failure() from error
         finally:
             self._pool.end_turn(self.number)
-        self.mark_joint()
+        self.mark_joint()  # see `put`
         if self.guard is not None and (warning := self.guard.take_warning(self._round)):
             self.guard_warnings.append(str(warning))
 
     def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
-        """Give the script a model. The laboratory passes only the results of rounds, so the script
-        sees `peer.is_joint` as true."""
+        """Give the script a model. In the laboratory, a script gets only the results of rounds, so
+        its `peer.is_joint` is always true."""
         super().put(x, ranges)
         self.mark_joint()
 
@@ -185,8 +186,8 @@ class Owner(ScriptTrainer):
         return progress
 
     def evaluate(self, data: Dataset = NO_RECORDS, *, keeps: bool = False) -> list[Evaluation]:
-        """Let the script run its `evaluate`. Returns the result, with the metrics that are computed
-        from any model outputs in it.
+        """Let the script run its `evaluate`. If that returns the model's outputs, compute the
+        metrics from them.
         """
         evaluations = super().evaluate(data)
         if not evaluations:
@@ -201,7 +202,7 @@ class Owner(ScriptTrainer):
 
 
 def check_running(process: OwnerProcess, number: int) -> None:
-    """Raise LearnerError (script) if the process of a script that has not attached has ended."""
+    """Raise LearnerError (script) if a script has exited. Call this only before it has attached."""
     if process.exit_code() == 0:
         hint = "It must call gossipd.attach, without alone=True (gossipd manual scripts)"
         raise LearnerError("script", f"the script has ended without training together. {hint}")
@@ -293,8 +294,9 @@ def open_owners(
 
 
 class _Starter:
-    """Starts the owners of one run, and remembers their processes and trainers to end them later.
-    Several threads may use it.
+    """Starts the owners of one run, and later ends them. Several threads may use it.
+
+    `mirrors` gives each owner a *mirror*: its own copy of the user's folder, to run in.
     """
 
     def __init__(
@@ -330,6 +332,7 @@ class _Starter:
         folder.mkdir()
         setup = self._setup | {"own_seed": seeds.integer(self._job.seed, number, "script")}
         (folder / SETUP).write_text(json.dumps(setup), "utf-8")
+        # The script learns its situation from these environment variables.
         variables = {
             LABORATORY: str(folder),
             PART: f"{number + 1}/{self._job.partition.parts}",
@@ -338,7 +341,7 @@ class _Starter:
             WRITES: str(folder / WRITES_LOG),
         }
         script = replace(self._script, directory=self._common.directory)
-        if self._mirrors is not None:  # the owner runs in its own copy of the user's folder
+        if self._mirrors is not None:  # move the script and its working directory into a mirror
             with _copying():
                 mirror = self._mirror_of[number] = self._mirrors.add(number)
             directory = mirror.place_of(self._mirrors.directory)
@@ -368,7 +371,8 @@ class _Starter:
         proposal = Proposal.read(folder)
         if self._mirrors is not None:
             with _copying():
-                # Files that the script has written after it learnt its part may depend on that.
+                # Give the other owners what this script has downloaded. Files that it wrote after
+                # it learnt its part may depend on that part, and are not shared.
                 until = proposal.asked_for_part_at or time.time()
                 self._mirrors.share_downloads(self._mirror_of[0], until=until)
         return proposal
@@ -395,11 +399,12 @@ class _Starter:
                 process.exit_code(EXIT_S)
         if self._mirrors is not None:
             for mirror in self._mirror_of.values():
-                self._mirrors.prune(mirror)
+                self._mirrors.prune(mirror)  # keeps only what the script has written
 
 
 @contextmanager
 def _copying() -> Iterator[None]:
+    """Turn an OSError in making a mirror into LearnerError (disk)."""
     try:
         yield
     except OSError as error:

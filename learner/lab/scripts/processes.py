@@ -27,9 +27,10 @@ from learner.errors import LearnerError
 SHOWN_LINES = 40  # the lines of output that an error shows; enough for a traceback through PyTorch
 SHOWN_BYTES = 1 << 16
 POLL_S = 0.01
-# These processes delete a dead script's files in /dev/shm, such as its workers' semaphores.
+# Helper processes that Python and PyTorch start beside a script. After its end, they delete its
+# files in /dev/shm, such as the semaphores of its data loader.
 CLEANERS = ("multiprocessing.resource_tracker", "torch_shm_manager")
-CLEAN_S = 5.0
+CLEAN_S = 5.0  # how long they get for that
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +50,7 @@ class _ForkServer:
         self._lock = threading.Lock()
         self._process = processes.start(
             [sys.executable, "-P", "-m", MODULE, "serve", *common.modules],
-            processes.Kind.APART,
+            processes.Kind.APART,  # it does not get the terminal's Ctrl-C
             cwd=common.directory,
             env=common.environment,
             stdin=subprocess.PIPE,
@@ -90,6 +91,7 @@ _server_lock = threading.Lock()
 
 
 def _server_for(common: Common) -> _ForkServer:
+    """Return the fork server. Start a new one if it has ended, or has another `common`."""
     global _server
     with _server_lock:
         if _server is None or _server.has_ended or _server.common != common:
@@ -108,7 +110,7 @@ def common_environment(threads: int) -> dict[str, str]:
     }
     return inherited | {
         "OMP_NUM_THREADS": str(threads),
-        "PYTHONUNBUFFERED": "1",  # otherwise a log would have a traceback before earlier prints
+        "PYTHONUNBUFFERED": "1",  # keeps prints and tracebacks in their true order in the log
         # Without this, a call of torch.cuda.is_available would make later forks unusable.
         "PYTORCH_NVML_BASED_CUDA_CHECK": "1",
     }
@@ -136,7 +138,7 @@ class OwnerProcess:
         self._log = Path(start.log)
         self._exit_code: int | None = None
         self._lock = threading.Lock()
-        self._poll: Callable[[], int | None]
+        self._poll: Callable[[], int | None]  # returns the exit code; set by either start method
         try:
             if processes.CAN_FORK:
                 self._pid = self._fork(start, common)

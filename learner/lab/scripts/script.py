@@ -20,14 +20,16 @@ from learner.job.settings import Job
 from learner.schema import Problem, setting
 
 FLOWER_PROJECT = "pyproject.toml"
+# The modules that every Flower app needs.
 FLOWER_MODULES = ("gossipd.flower.app", "flwr.clientapp", "flwr.serverapp.strategy")
-# What every script loads sooner or later. Each optimizer imports _dynamo.
+# The modules that every script imports sooner or later. PyTorch's optimizers import _dynamo.
 LATER_MODULES = ("torch", "torch._dynamo", "gossipd.attaching")
-# Signs that code may set environment variables. With `sys.path`, it may import such code from a
-# folder that is not searched here.
+# Signs that code may set environment variables. Code that changes `sys.path` counts too, because it
+# may import such code from a folder that is not searched here.
 SETS_VARIABLES = re.compile(rb"environ\b(?!\.get\()|putenv|dotenv|sys\.path")
-# How many own modules `_leading_imports` follows in a chain. Their imports may form a circle.
+# How many own modules `_leading_imports` follows in a chain. The limit ends circular imports.
 MAX_DEPTH = 5
+# Two hints for `check_script`.
 WITH_DAEMONS = "run it with real daemons: gossipd local JOB.toml --train COMMAND"
 BY_CONFIG = "the script decides that; declare it with gossipd.config, and set script.config.KEY"
 
@@ -86,8 +88,11 @@ class Script:
         return (*FLOWER_MODULES, *_leading_imports(_file_of(client, self.path), self.path))
 
     def shared_imports(self) -> tuple[str, ...]:
-        """Name the modules to import once for all owners: `leading_imports`, and LATER_MODULES
-        unless the code may set environment variables that PyTorch reads as it loads."""
+        """Name the modules that the fork server (`processes`) imports once for all owners.
+
+        These are `leading_imports` and LATER_MODULES. The latter are left out if the script may set
+        environment variables, because PyTorch reads these only as it loads.
+        """
         with contextlib.suppress(OSError):  # the run reports this error later
             if not any(SETS_VARIABLES.search(file.read_bytes()) for file in self._code_files()):
                 return (*self.leading_imports(), *LATER_MODULES)
@@ -108,7 +113,7 @@ class Script:
         app, find its project file and its Python files.
         """
         if self.path.is_dir():
-            packages = {module.parent for module in self.path.glob("[!.]*/*.py")}
+            packages = {module.parent for module in self.path.glob("[!.]*/*.py")}  # not .venv
             modules = [module for package in packages for module in package.rglob("*.py")]
             return {self.path / FLOWER_PROJECT, *self.path.glob("*.py"), *modules}
         files = {self.path}
