@@ -5,14 +5,13 @@ as:
 
     python -m learner.programs MODULE:FUNCTION [NICE]
 
-It reads the function's argument, a question (`learner.questions`), as JSON from standard input. It
-prints one JSON object: the `answer`, or the `kind` and `message` of a mistake that the owner can
-correct.
+It reads the function's argument, a question, as JSON from standard input. It prints one JSON
+object: the `answer`, or the `kind` and `message` of a mistake that the owner can correct.
 
 Rules kept here:
 - whatever else the child prints goes to standard error, also from libraries in C;
-- with a `Reach`, which lists what it may access, it is sandboxed before it imports the function;
-- with NICE, it runs beside the training: at that lower priority, and with one thread;
+- a `Reach` lists what the child may access. It is enforced before the function is imported;
+- with NICE, the child runs at that lower priority and with one thread, to spare the training;
 - an answer is checked against its type, because a job's code may have written it;
 - a child that ends without an answer fails with the kind DIED.
 """
@@ -42,6 +41,7 @@ from learner.schema import SchemaError
 
 DIED = "died"
 LOWEST_PRIORITY = 19  # nice(2)
+# The end of the advice if the GPU runs out of memory.
 WITHOUT_GPU = (
     'or use the CPU: set learner.device = "cpu" for a peer\'s models, and give --device cpu'
     " to predict"
@@ -74,6 +74,7 @@ def ask(
     """Start a child, and wait for its answer. Raises ProgramFailed, OSError."""
     with (
         prepared(question, reach=reach, nice=nice) as call,
+        # The child inherits the question's open files, and finds them by `open_passed_files`.
         channels.passing_files(question.descriptors, call.environment) as options,
     ):
         done = processes.run(
@@ -160,7 +161,7 @@ def main(name: str, nice: str = "") -> None:
         sys.stdout = sys.stderr
         gc.disable()  # speeds up the imports, whose objects are never garbage
         function = function_named(name)
-        gc.freeze()
+        gc.freeze()  # later collections skip these objects too
         gc.enable()
         if nice:
             import torch

@@ -1,8 +1,8 @@
 """Decides whether a model beats the constant answer, and if not, names the likely cause and fix.
 
-A model is *ahead* if its lead on the held-out records (`gossipd.tasks.lead`, in standard errors) is
-more than chance explains, and its loss or accuracy is better too. The second condition is needed
-because a nearly dead network can rank the records correctly and still give them all the same
+A model's *lead* is its advantage on the held-out records, in standard errors. It is *ahead* if the
+lead is more than chance explains, and its loss or accuracy is better too. The second condition is
+needed because a nearly dead network can rank the records correctly and still give them all the same
 answer. Real peers and simulations use the same rule.
 """
 
@@ -24,9 +24,10 @@ LEAD = 3.09
 LIKELY_LEAD = 1.96  # from this lead on, a single 95 % interval may show that the model is better
 # Relative differences from the constant answer's loss: a small one, and a large one.
 NOTICEABLE = 0.01
-FAR = 0.1
+FAR = 0.1  # also a large loss of accuracy by mixing
 DEAD = 0.9  # a layer is dead if this fraction of its units is inactive; up to half is healthy
-# With fewer held-out records, even an AUROC of 0.8 mostly stays below LEAD.
+# With fewer held-out groups of records (`Scores.groups`), even an AUROC of 0.8 mostly stays below
+# LEAD. A record without a group counts as one.
 FEW = 35
 FEW_EVENTS = 15  # the same limit for the number of events, with a C-index of 0.75
 ADVICE_FACTOR = 4  # the factor by which the advice changes optimizer.penalty or privacy.clip
@@ -36,7 +37,8 @@ LESS_NOISE = "the study needs more records, or a larger ε"
 
 
 def is_ahead(scores: Scores) -> bool:
-    """Whether the model is better than the constant answer, beyond chance."""
+    """Whether the model is ahead. `scores.all` has its metrics on all held-out records, and
+    `scores.constant` those of the constant answer."""
     is_more_accurate = scores.all.get("accuracy", 0.0) > scores.constant.get("accuracy", 0.0)
     min_gain = NOTICEABLE
     if "c_index" in scores.all:  # a survival model
@@ -114,14 +116,14 @@ def _events(scores: Scores) -> int:
 
 
 def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
-    """Find the most likely reason why the model is not ahead."""
+    """Find the most likely reason why the model is not ahead. The first that applies is taken."""
     has_finite_loss = "loss" in scores.all
     has_cox_loss = not job.data.task.has_own_losses
     held_out_excess = _excess_loss(scores.all.get("loss"), scores)
     training_excess = _excess_loss(training_loss, scores)
     lower_rate, more_decay, more_records = _advice(job)
     more_on_page = "add records"
-    if job.study.evaluation != "none":
+    if job.study.evaluation != "none":  # a study evaluates on more records later anyway
         more_records = more_on_page = (
             "the study's answer, after training, rests on the records of all sites"
         )
@@ -163,8 +165,8 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
         kind = "records" if scores.groups == scores.all.get("records") else "groups"
         cause = f"{scores.groups} held-out {kind} are too few to tell"
         return _because(cause, more_records, page=more_on_page)
-    # `main` falls back to the loss if the task's main metric is undefined, like an AUROC for
-    # records of only one class.
+    # `scores.main` names the task's main metric, or the loss if that metric is undefined, like an
+    # AUROC for records of only one class. `main_figure(2)` is that metric for two outputs.
     if scores.main == "loss" and job.data.task.main_figure(2) != "loss":
         return _because(
             "all held-out records have the same target", more_records, page=more_on_page

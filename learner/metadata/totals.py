@@ -16,7 +16,7 @@ from learner.job.settings import Job
 # value could be a free-text remark about those patients.
 MIN_IN_NAMED_ARM = 3
 
-# The texts for the owner. A name that begins with OF_ says of which statistic the text speaks.
+# The texts for the owner. OF_X says what the statistic or option X reveals.
 MASKED = "Your part of each total is masked. All other sites together could work it out."
 PLAIN = "With two sites, totals are NOT MASKED: the other site learns your part of each."
 DIFFERENCES = "Two studies that differ by a site or a few records reveal that difference."
@@ -72,7 +72,7 @@ def has_totals(job: Job) -> bool:
 
 
 def has_plain_totals(job: Job) -> bool:
-    """Whether the job has totals among too few sites for masks."""
+    """Whether the job has totals, but expects too few sites for masks."""
     return has_totals(job) and len(job.study.expected) <= 2
 
 
@@ -86,7 +86,7 @@ def revealed(job: Job) -> list[str]:
     if job.statistics.compare:
         sentences.append(OF_ARMS.format(column=job.statistics.compare, count=MIN_IN_NAMED_ARM))
     sentences += revealed_by_evaluation(job)
-    # `attached` is set if the descriptions of the columns travel separately from the job.
+    # The job reads a table if it has columns, or their hash (`attached`).
     if has_answer(job) and (job.data.columns or job.data.attached):
         sentences.append(SITE_NOTES)
     if job.statistics.script:
@@ -102,7 +102,7 @@ def revealed_by_statistics(job: Job) -> list[str]:
     asked = job.statistics
     sentences = [IN_GENERAL]
     is_masked = len(job.study.expected) > 2
-    # A study that is not closed may have sites of an older release.
+    # A closed study needs gossipd 0.4.0 at all sites. Any other may have older ones.
     if not job.study.closed:
         consequence = "only the masks protect you" if is_masked else "your site then stops instead"
         sentences.append(BESIDE_OLD_SITES.format(consequence=consequence))
@@ -118,11 +118,11 @@ def revealed_by_statistics(job: Job) -> list[str]:
             sentences.append(OF_INCOMPLETE_ROWS)
         if not job.privacy.secure_aggregation:
             sentences.append(OF_IDLE_SITES)
-        if asked.site_effects and asked.regression != "cox":
+        if asked.site_effects and asked.regression != "cox":  # Cox's has no intercepts
             sentences.append(OF_SITE_EFFECTS)
     if asked.curves:
         step = f" in steps of {asked.time_step:g}" if asked.time_step else ""
-        # Without the columns, it is not known whether exact times are allowed, so mention them.
+        # Whether exact times are allowed depends on the columns. If these are unknown, warn too.
         if step and (not job.data.columns or Analysis.of(job).allows_exact_times):
             step += " (exactly, if the threshold is 1)"
         column = asked.curves_by or asked.compare
@@ -171,7 +171,7 @@ def revealed_by_evaluation(job: Job) -> list[str]:
 
 
 def why_none_left_out(job: Job, sites: int) -> str:
-    """Say why cross-validation cannot leave out one of so many `sites`; '' if it can."""
+    """Say why cross-validation cannot train a model without one of the `sites`; '' if it can."""
     least = max(3, job.training.min_peers)
     if job.privacy.secure_aggregation and sites <= least:
         return f"secure aggregation allows no sum of fewer than {least} sites"

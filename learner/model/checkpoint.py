@@ -1,10 +1,10 @@
 """Writes checkpoints and exported models as safetensors files, and loads the newest checkpoint.
 
 Rules kept here:
-- a file is written under a temporary name in its own directory, synced, renamed, and the directory
-  synced: `kill -9` or a power cut at any instant leaves the old file or the new one;
-- tensors go to disk from where they are, without a copy of the model in memory; those of another
-  device are copied to the CPU, so that a checkpoint does not depend on devices;
+- a file is written atomically (`whole_path`), so `kill -9` or a power cut at any instant leaves the
+  old file or the new one;
+- tensors on the CPU are written without a copy in memory. Those of another device are copied to the
+  CPU, so that a checkpoint does not depend on devices;
 - the two newest checkpoints are kept; a damaged one (its header or a checksum does not fit) is
   skipped with a warning, and the older one is used;
 - nothing is ever unpickled: numbers are JSON in the metadata, tensors raw bytes.
@@ -49,7 +49,7 @@ from learner.metadata.model_hash import model_sha256
 from learner.model.trained_part import own_state
 
 KEPT = 2  # the number of checkpoints that stay in a folder
-METADATA_KEY = '"__metadata__":'
+METADATA_KEY = '"__metadata__":'  # as it appears in the JSON text of a file's header
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
@@ -59,7 +59,7 @@ class Checkpoint:
 
     metadata: CheckpointMetadata
     tensors: dict[str, Tensor]  # the model, and the state of the optimizer and the algorithm
-    # What the model's inputs and outputs mean; {} in files of earlier releases.
+    # What the model's inputs and outputs mean, for a later export; {} in files of earlier releases.
     meaning: dict[str, Any] = field(default_factory=dict)
     is_model_only: bool = False  # true if the algorithm's and the optimizer's state was removed
 
@@ -156,9 +156,10 @@ def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
         is_intact = metadata["digest"] == _digest(metadata["gossipd"], tensors)
     if not is_intact:
         raise ValueError("its checksum does not fit")
+    # `tensors` are views of the mapped file. Read those that fit directly into the caller's.
     for name, out in into.items():
         if name in tensors and (out.dtype, out.shape) == (tensors[name].dtype, tensors[name].shape):
-            # Copying from this mapped view would count the file's pages as memory too.
+            # A copy from the view would also keep the file's pages in this process's memory.
             del tensors[name]
             _read_tensor(path, name, out)
             tensors[name] = out
@@ -175,6 +176,8 @@ def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
 
 
 def _read_tensor(path: Path, name: str, out: Tensor) -> None:
+    """Read one tensor's bytes into `out`. The file has its header's length in PREFIX_BYTES, then
+    that header as JSON, and then the values."""
     with path.open("rb") as file:
         size = int.from_bytes(file.read(PREFIX_BYTES), "little")
         start, _ = json.loads(file.read(size))[name]["data_offsets"]
@@ -184,6 +187,7 @@ def _read_tensor(path: Path, name: str, out: Tensor) -> None:
 
 
 def _checksums(text: str, tensors: dict[str, Tensor]) -> dict[str, Any]:
+    """Compute a CRC-32 for each tensor, and one for `text`, the checkpoint's metadata."""
     checksums: dict[str, Any] = {checkpoint_contents.METADATA: zlib.crc32(text.encode())}
     for name, tensor in sorted(tensors.items()):
         form = f"{tensor.dtype} {tuple(tensor.shape)}"
@@ -212,8 +216,8 @@ def _newest_number(directory: Path) -> int:
 def _write(
     path: Path, tensors: dict[str, Tensor], metadata: dict[str, str], *, private: bool
 ) -> int:
-    """Write a safetensors file atomically, and return its size in bytes. Raises OSError, and then
-    leaves no file behind.
+    """Write a safetensors file atomically, and return its size in bytes. Only its owner can read a
+    `private` file. Raises OSError, and then leaves no file behind.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
     with whole_path(path, unfinished=temporary):

@@ -8,8 +8,8 @@ counted from the end of the header.
 
 Rules kept here:
 - only safetensors files are read: nothing is ever unpickled;
-- the header is compared with the model at hand before a value is read, so that what is read is as
-  large as this model, whatever the file claims;
+- the header is compared with the job's model before any value is read. So a file cannot make this
+  module read more values than the model has;
 - every mismatch is listed at once, and values that are not finite are refused;
 - of a checkpoint only the model is read, not the optimizer's and the algorithm's state.
 """
@@ -53,6 +53,7 @@ from learner.model.trained_part import (
 from learner.model.vector import Layout
 
 MAX_LISTED = 100  # the most tensors that an error message names
+# safetensors' codes for the dtypes.
 _CODES = {
     torch.float64: "F64", torch.float32: "F32", torch.float16: "F16", torch.bfloat16: "BF16",
     torch.int64: "I64", torch.int32: "I32", torch.int16: "I16", torch.int8: "I8",
@@ -61,7 +62,7 @@ _CODES = {
 _TYPES = {code: kind for kind, code in _CODES.items()}
 _FLOATS = ("F64", "F32", "F16", "BF16")
 
-# Where a checkpoint holds the model's vector, float32 [1, d], and its kept buffers.
+# In a checkpoint: the name of the flat vector, float32 [1, d], and the prefix of the kept buffers.
 VECTOR = "x"
 KEPT = "gradients.kept."
 
@@ -88,7 +89,7 @@ def read(path: Path, model: nn.Module, layout: Layout) -> Found:
     """
     stored_metadata = checkpoint_metadata(path)
     if stored_metadata is None:
-        # The file is a state_dict, which lacks the tensors of any adapters.
+        # The file is a state_dict. Add the tensors of the model's LoRA adapters, which it lacks.
         tensors = with_adapters(model, _own_state(path, model, layout))
         kept = {name: tensors.get(name, buffer) for name, buffer in layout.kept(model).items()}
         return Found(layout.gather(tensors), kept, trained=1)
@@ -99,8 +100,8 @@ def read(path: Path, model: nn.Module, layout: Layout) -> Found:
 
 
 def _own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor]:
-    """Read the model's state_dict from a file, in the form of `own_state`: with the adapters
-    merged into the weights.
+    """Read the model's state_dict as gossipd exports it (`own_state`): with any adapters merged
+    into the weights.
 
     Files of earlier releases may have the `effective_state` instead, in which every parametrized
     weight (such as with weight_norm) is stored as its computed value. Such a file is converted.
@@ -109,7 +110,7 @@ def _own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor
     effective = effective_state(model)
     if layout.own_names:  # for a training script, only the exchanged tensors are needed
         return load(path, {name: own[name] for name in layout.names}, may_have_more=True)
-    # If the two forms have different names, the names in the file show which form it has.
+    # If the two states have different names, the names in the file show which one it has.
     if own.keys() != effective.keys() and not has_base_with_adapters(model):
         with _reading(path) as file:
             names = _parse_header(_read_header_bytes(file, path), path).keys()
@@ -144,12 +145,13 @@ def load(
         names = names_in_file(forms, expected)
         file_forms = {name: forms[file_name] for name, file_name in names.items()}
         if not may_have_more:
-            # Add the file's surplus tensors, so that they are reported as mismatches.
+            # Add the file's surplus tensors, so that they are reported as mismatches. COUNTER is no
+            # tensor of the model: torch's AveragedModel adds it.
             surplus = forms.keys() - {*names.values(), COUNTER}
             file_forms |= {name: forms[name] for name in forms if name in surplus}
         _refuse_mismatches(path, file_forms, expected, any_float=True)
         _refuse_gaps(path, header, os.fstat(file.fileno()).st_size - start)
-        # Read each tensor in the file's dtype, which `stored` describes without taking memory.
+        # Read each tensor in the file's dtype, and then convert it. A meta tensor has no memory.
         tensors = {}
         for name, like in expected.items():
             stored = torch.empty(like.shape, dtype=_TYPES[str(file_forms[name][0])], device="meta")
@@ -237,7 +239,8 @@ def load_checkpoint(
 def _tensor(
     file: IO[bytes], path: Path, start: int, offsets: Any, like: Tensor, damaged: Damaged
 ) -> Tensor:
-    """The values at `offsets` after `start`, with the shape and dtype of `like`."""
+    """Read the tensor at `offsets` after the file position `start`. It must have the shape and
+    dtype of `like`."""
     match offsets:
         case [int(begin), int(end)] if begin >= 0 and end - begin == like.nbytes:
             file.seek(start + begin)
@@ -342,7 +345,7 @@ def _parse_header(head: bytes, path: Path) -> dict[str, Any]:
 
 
 def _form_in_header(entry: Any) -> Form:
-    """An invalid entry gives a form that fits no tensor."""
+    """Return the form in a header's entry. An invalid entry gives one that fits no tensor."""
     if not isinstance(entry, dict):
         return None, None
     shape = entry.get("shape")
@@ -387,9 +390,9 @@ def _format_form(form: Form) -> str:
 def _refuse_values(
     path: Path, tensors: Mapping[str, Tensor], expected: Mapping[str, Tensor]
 ) -> None:
-    """Refuse values that are not finite in float32, because they would spoil the neighbours'
-    models. The model's own constants, such as masks, may be infinite. Also refuse tied tensors that
-    differ in the file."""
+    """Refuse values that are not finite in float32, and tied tensors that differ in the file."""
+    # NaN or infinity would spoil the neighbours' models. But a tensor that equals the model's own
+    # is a constant, such as an attention mask, and may be infinite.
     floats = {name: tensor for name, tensor in tensors.items() if tensor.is_floating_point()}
     not_finite = [name for name, t in floats.items() if not bool(torch.isfinite(t.float()).all())]
     broken = [name for name in not_finite if not torch.equal(floats[name], expected[name].cpu())]

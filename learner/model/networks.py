@@ -7,8 +7,8 @@ Rules kept here:
 - a new model is tried on two records of zeros, so that a wrong shape is reported when a job starts
   and not at its first step;
 - a frozen body must not have random weights;
-- runs of earlier releases (`model.freezes_as_released`) skip that check, and take the last layer
-  for the head.
+- runs of gossipd 0.1 (`model.freezes_as_released`) skip that check, and take the last layer for the
+  head.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ from learner.model.trained_part import (
 from learner.model.vector import Layout
 from learner.schema import suggestion
 
+# Users build their own models from these.
 __all__ = [
     "build",
     "cnn",
@@ -57,7 +58,7 @@ __all__ = [
     "mlp",
     "table",
     "values",
-]  # users build their own models from these
+]
 
 logger = logging.getLogger("learner")
 
@@ -65,7 +66,7 @@ Shape = tuple[int, ...]
 
 
 class Values(nn.Module):
-    """A vector for algorithm consensus; it predicts nothing."""
+    """The model `values`: a vector that the algorithm consensus averages. It predicts nothing."""
 
     def __init__(self, values: list[float]) -> None:
         super().__init__()
@@ -103,9 +104,9 @@ def build(
         module = _build_module(make, model, input_shape, classes)
         if model.name in BUILT_IN and columns:
             _begin_at_typical_amounts(module, columns)
-        if model.tunes_base:
+        if model.tunes_base:  # the module contains a base, which is fine-tuned
             _freeze_base(module, model)
-        elif model.freezes:
+        elif model.freezes:  # no base, and `model.trained` is "head" or "adapters"
             head: Collection[str] = ()  # if it stays empty, `freeze` takes the last layer
             if not model.freezes_as_released:
                 head = _checked_head(module, make, model, input_shape, classes)
@@ -117,9 +118,9 @@ def build(
 def _checked_head(
     module: nn.Module, make: Callable[..., Any], model: job.Model, input_shape: Shape, classes: int
 ) -> Collection[str]:
-    """Return the names of the head's parameters. Raises LearnerError if the body is random."""
-    # The adapters are initialized after this, and must get the same random numbers as in earlier
-    # releases. So leave the generator's state unchanged.
+    """Trace a forward pass to name the head's parameters. Raises LearnerError for a random body."""
+    # Restore the generator's state afterwards. LoRA adapters are initialized next, and must get the
+    # same random numbers as in earlier releases.
     with torch.random.fork_rng(devices=[]):
         _try_out(module, model.name, input_shape, classes)
         head = head_of(module, torch.zeros(2, *input_shape))
@@ -129,8 +130,8 @@ def _checked_head(
 
 def layout_of(module: nn.Module, model: job.Model, input_shape: Shape) -> Layout:
     """The layout of what `build` has made. Raises LearnerError."""
-    # `model.personal` may name the head. Find it both as earlier releases did and by tracing,
-    # because the layout notes whether they differ.
+    # `model.personal` may name the head. Find it both as the last layer and by tracing. If the two
+    # differ, this peer must not mix with one of an earlier release (`has_other_head`).
     personal = personal_as_released = personal_tensors(module, model.personal)
     if personal and not model.freezes_as_released and model.name != "values":
         x = torch.zeros(2, *input_shape, device=next(module.parameters()).device)
@@ -156,7 +157,8 @@ def _begin_at_typical_amounts(module: nn.Module, columns: Columns) -> None:
     values. Amounts are not centred, so with a bias of 0 the other weights would have to make up for
     their mean.
     """
-    # Above KNEE, the prediction is (output + KNEE) × spread. Solve that for the output.
+    # An amount above KNEE × spread is predicted as (output + KNEE) × spread. Solve that for the
+    # output. Smaller amounts start at the output 0.
     typical = [
         max(KNEE, column.get("typical", 0.0) / column.get("spread", 1.0)) - KNEE
         for _, column in sorted(columns.items())
@@ -179,6 +181,7 @@ def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Cal
     make = _factory(model, columns and with_features(columns, base.width))
     if model.tunes_base:
         return tuned.maker(make, encoder_of(base, bases_dir), columns)
+    # A user's function may ask for the frozen base, by a parameter called `base`.
     return (
         functools.partial(make, base=encoder_of(base, bases_dir))
         if tuned.takes_base(make)
@@ -187,8 +190,8 @@ def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Cal
 
 
 def _freeze_base(module: nn.Module, model: job.Model) -> None:
-    """Freeze the base as `model.trained` says; all other layers are the head. Embeddings
-    get no adapters, because the adapter of a vocabulary would make up most of a message.
+    """Freeze the base as `model.trained` says. All other layers are the head. Embeddings get no
+    adapters, because the adapter of a vocabulary would make up most of a message.
     """
     if not (body := of_base(module)):
         message = f"{model.name} must put base.body into its module, so that the base is trained"
@@ -233,7 +236,7 @@ def _refuse_random(
 
 
 def values(part: int, start: Any = (0.0,)) -> Values:
-    """The vector of one part: `start[part]`, a number or a list of numbers."""
+    """Build the model `values` for one peer from `start[part]`, a number or a list of numbers."""
     try:
         chosen = start[part]
         return Values([float(v) for v in (chosen if isinstance(chosen, list) else [chosen])])
@@ -258,6 +261,7 @@ def _torchvision_factory(name: str) -> Callable[..., nn.Module]:
 
 
 def _factory(model: job.Model, columns: Columns | None) -> Callable[..., Any]:
+    """Return the function that builds the module, as make(input_shape, classes, **options)."""
     name = model.name
     if is_brought(name):  # its source code has come with the job, and runs in a sandbox
         return references.load_text(name, model.code, kind="model")

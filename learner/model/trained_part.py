@@ -3,13 +3,13 @@
 A job trains all weights, only the head, or LoRA adapters on frozen weights. Frozen weights stay as
 the model's code makes them.
 
-An adapter replaces a layer's weight W by W + BA. Its tensors are `a` and `b`, and it has no effect
-while `b` is 0. It is always the last parametrization of its weight. So a layer `fc` with an adapter
-has the tensors `fc.parametrizations.weight.original` (W), `fc.parametrizations.weight.0.a` and
-`….0.b`. ORIGINALS is the text "parametrizations.weight." in these names.
+An adapter replaces a layer's weight W by W + BA, and has no effect while B is 0. It is always the
+last torch parametrization of its weight. So a layer `fc` with an adapter has the tensors
+`fc.parametrizations.weight.original` (W), `fc.parametrizations.weight.0.a` (A) and `….0.b` (B).
+ORIGINALS is the text "parametrizations.weight." in these names.
 
 This module also converts between three forms of a state_dict:
-- the module's real one, with adapters as torch parametrizations;
+- the module's real one, with these names;
 - the *own* state, which exported files have. The adapters are merged into the weights, so it fits
   the user's model without them. The exception is a base with adapters: its own state has the
   adapters, and none of the frozen weights;
@@ -33,15 +33,14 @@ from gossipd.bases.bodies import Body
 from gossipd.messages import Message
 from learner.errors import LearnerError
 
-HEAD = "head"
+HEAD = "head"  # in `model.personal`
 # The layers that can get adapters.
 EXTENDED = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d, nn.Embedding)
-# The layers that mix the records of a batch.
+# The layers that compute statistics over the records of a batch.
 OVER_BATCH = (nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.SyncBatchNorm)
-# After a weight is assigned, spectral_norm needs several forward passes to estimate its norm anew.
-# These are their number, and the relative error that may remain.
+# After a weight is assigned, spectral_norm needs several passes to estimate its norm anew.
 SETTLING_PASSES = 100
-TOLERANCE = 0.01
+TOLERANCE = 0.01  # the relative error of the weight that may remain after these passes
 
 
 def freeze(
@@ -61,7 +60,8 @@ def freeze(
     # The layers are the modules that directly hold parameters.
     layers = [module for module in model.modules() if any(True for _ in module.parameters(False))]
     head_ids = {id(model.get_parameter(name)) for name in head}
-    # Without `head`, each other layer is frozen together with its submodules.
+    # With `head`, freeze parameter by parameter. Without it, freeze each layer but the last as a
+    # whole, with its submodules.
     candidates = layers if head else layers[:-1]
     for layer in candidates:
         has_head = any(id(weight) in head_ids for weight in layer.parameters())
@@ -76,9 +76,10 @@ def freeze(
 def personal_tensors(
     model: nn.Module, wanted: Sequence[str], head: Collection[str] = ()
 ) -> frozenset[str]:
-    """Return the names of the tensors in the layers that `wanted` (the setting model.personal)
-    names. Unless a layer is really called "head", that word means the layers with the parameters in
-    `head`. Raises LearnerError (model).
+    """Name the tensors of the personal layers. Raises LearnerError (model).
+
+    `wanted` is the setting model.personal, with patterns for the layers' names. Unless a layer is
+    really called "head", that word means the layers with the parameters in `head`.
     """
     if not wanted:
         return frozenset()
@@ -147,7 +148,7 @@ def _joined(path: str, name: str) -> str:
 
 
 def of_base(model: nn.Module) -> frozenset[str]:
-    """The names of the parameters of the model's base, its adapters included. `Body` wraps it."""
+    """Name the parameters of the model's base, with its adapters. The base is a `Body` module."""
     bodies = (layer for layer in model.modules() if isinstance(layer, Body))
     base_ids = {id(weight) for body in bodies for weight in body.parameters()}
     return frozenset(name for name, weight in model.named_parameters() if id(weight) in base_ids)
@@ -170,9 +171,10 @@ def has_base_with_adapters(model: nn.Module) -> bool:
 
 
 def still_layers(model: nn.Module) -> list[nn.Module]:
-    """Return the layers that must not update their running statistics: layers whose weights are all
-    frozen, and the BatchNorm layers of a base. A few hundred records of some classes would give a
-    base worse statistics than it has, and different statistics at each peer.
+    """Return the layers that must not update their running statistics.
+
+    These are the layers whose weights are all frozen, and the BatchNorm layers of a base. A peer's
+    few hundred records would give a base worse statistics than it has, and other ones at each peer.
     """
     layers = []
     for module in model.modules():
@@ -198,8 +200,8 @@ def own_state(model: nn.Module) -> dict[str, Tensor]:
         return {name: tensor for name, tensor in state.items() if name not in pinned}
     for name_prefix, layer in _parametrized(model):
         if _has_adapter(layer):
-            # `layer.weight` is W + BA. Store the tensors from which the user's own parametrizations
-            # compute it. If they cannot produce this weight, store it directly.
+            # Merge the adapter: `layer.weight` is W + BA. If the user's own parametrizations can
+            # produce that weight, store their inputs. Otherwise store it directly.
             weight = layer.weight.detach()
             state = _replaced(state, name_prefix, _originals(layer, weight) or {"weight": weight})
     return state
@@ -230,8 +232,8 @@ def effective_state(model: nn.Module) -> dict[str, Tensor]:
 
 
 def from_effective(model: nn.Module, effective: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """The `own_state` of a model with this `effective_state`. Raises LearnerError (layout) if its
-    layers cannot have such weights."""
+    """Convert an effective state to the own state. Raises LearnerError (layout) if the model's
+    parametrizations cannot produce these weights."""
     state = dict(effective)
     for name_prefix, layer in _parametrized(model):
         originals = _originals(layer, state.pop(f"{name_prefix}weight"))
@@ -287,7 +289,7 @@ def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:
     # result. Then check that computing the weight again gives nearly the same values.
     layer.weight = weight
     for _ in range(SETTLING_PASSES):
-        reproduced = layer.weight
+        reproduced = layer.weight  # each access computes it anew
     if float((reproduced - weight).abs().max()) > TOLERANCE * float(weight.abs().max()):
         return None
     return {

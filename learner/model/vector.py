@@ -1,15 +1,15 @@
 """Converts a module to one flat float32 vector and back.
 
-The vector has up to three regions, whose bounds are attributes of its `Layout`:
+The vector has up to three regions. In its `Layout`, `trained` counts the `fixed` values too:
 
-    | other parameters            | frozen by the job | averaged buffers |
+    | trained weights             | fixed weights     | averaged buffers |
     0                             trained - fixed     trained            dimension
 
 Rules kept here:
-- the order is that of `named_parameters`, then the averaged buffers; a tied tensor occurs once; two
-  modules are compatible if and only if their layout digests are equal;
-- personal layers are not moved. So a job with personal layers can continue from the model of a job
-  without them;
+- within a region, the order is the module's own. A tied tensor occurs once;
+- two modules are compatible if and only if their layout digests are equal;
+- personal layers stay in their places. So a job with personal layers can continue from the model of
+  a job without them;
 - floating-point buffers are in the vector if the job averages them. Integer buffers (counters),
   non-persistent buffers and those of frozen layers never are;
 - the frozen weights of a base are not in it, so that adapters need little memory and small
@@ -63,10 +63,11 @@ class Layout:
     fixed: int = 0  # the number of frozen values, if they are placed after the trained values
     personal: tuple[slice, ...] = field(default=(), compare=False)  # the values that are never sent
     has_other_head: bool = field(default=False, compare=False)
-    """Whether earlier releases would take another layer for a personal head."""
+    """Whether the head is personal, and earlier releases would take another layer for it. Their
+    peers then send other layers than this one."""
     own_names: tuple[str, ...] = field(default=(), compare=False)
-    """A script's tensor names in its model's state_dict. `entries` has the names that peers compare
-    (`gossipd.script.model.names.compared_name`)."""
+    """Only for a script: the tensors' names in its state_dict. These may have the prefixes of
+    wrappers, such as `module.`. `entries` has the names without them, which peers compare."""
     rest: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, compare=False)
     """What else an export of a script's model needs
     (`gossipd.script.model.tensors.StateExtras`)."""
@@ -138,7 +139,7 @@ class Layout:
 
     @cached_property
     def dimension(self) -> int:
-        """The length of the flat vector."""
+        """The length d of the flat vector."""
         return sum(entry.values for entry in self.entries)
 
     @property
@@ -254,7 +255,7 @@ class Layout:
 
 
 def _places(tensors: Mapping[str, Tensor], chosen: Collection[str]) -> tuple[slice, ...]:
-    """Where the values of these tensors are in the vector."""
+    """Return the slices of the `chosen` tensors in the vector of all `tensors`."""
     ends = itertools.accumulate(tensor.numel() for tensor in tensors.values())
     return tuple(
         slice(end - tensor.numel(), end)

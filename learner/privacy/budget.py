@@ -25,8 +25,8 @@ from learner.job.settings import Job, Privacy
 MIN_NOISE = 0.3
 MAX_NOISE = 100.0
 PRECISION = 1.005  # a search for the noise ends when its bounds differ by less than this factor
-# Beyond these, the numerical composition would take gigabytes. Then ε is the bound by Rényi
-# divergences (Mironov, Talwar & Zhang, 2019), which is up to a fifth larger.
+# Beyond either limit, the numerical composition would take gigabytes. Then ε is bounded by Rényi
+# divergences instead (Mironov, Talwar & Zhang, 2019), which gives up to a fifth more.
 MAX_STEPS = 20_000
 MAX_EPSILON = 20.0
 
@@ -85,7 +85,7 @@ def _epsilon(history: tuple[tuple[float, float, int], ...], delta: float) -> flo
     numerical_accountant = PRVAccountant()
     renyi_accountant.history = numerical_accountant.history = list(history)
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # it advises to change its own parameters
+        warnings.simplefilter("ignore")  # opacus advises to change its own parameters
         bound = float(renyi_accountant.get_epsilon(delta=delta))
         if sum(count for *_, count in history) > MAX_STEPS or bound > MAX_EPSILON:
             return bound
@@ -107,8 +107,9 @@ def noise_schedule(
     `of_run` has this run's earlier steps, which count for both budgets. `of_others` has the steps
     of other runs on these data, which count only for the `owner` budget (None for no limit).
 
-    A run that has begun keeps its noise. If a crash has wasted steps, it affords fewer than it
-    wants, in whole rounds of `every` steps. Raises LearnerError (job).
+    A run that has begun keeps its noise. After a crash has wasted steps, the schedule may then have
+    fewer steps than wanted, in whole rounds of `every` steps. It has 0 steps if no noise fits.
+    Raises LearnerError (job).
     """
 
     def fits(noise: float, count: int) -> bool:
@@ -149,8 +150,8 @@ def job_noise_schedule(job: Job, records: int) -> NoiseSchedule:
 
 
 def noise_of_one_step(epsilon: float, delta: float) -> float:
-    """The noise with which one step over all records has this ε. It needs no opacus: Balle & Wang,
-    "Improving the Gaussian mechanism for differential privacy", ICML 2018, Theorem 8."""
+    """Find the noise with which one step over all records has this ε, without opacus (Balle & Wang,
+    "Improving the Gaussian mechanism for differential privacy", ICML 2018, Theorem 8)."""
 
     def tail(z: float) -> float:
         """Return the probability that a standard normal variable exceeds z."""
