@@ -117,10 +117,10 @@ def answer_in(done: subprocess.CompletedProcess[bytes], question: Question[Answe
     if processes.may_have_lacked_memory(done.returncode):
         reason = "was killed, probably because memory ran out"
     else:
-        last = output.rpartition("\n")[2][:1000]
+        last_line = output.rpartition("\n")[2][:1000]
         reason = f"gave no answer (exit code {done.returncode})"
-        if last:
-            reason += f": {last}"
+        if last_line:
+            reason += f": {last_line}"
     raise ProgramFailed(DIED, f"gossipd's child process {reason}", output)
 
 

@@ -40,8 +40,8 @@ def check_data(job: Job, source: str) -> list[Problem]:
         hint = f"take one of {', '.join(WITHOUT_CLASSES)}"
         return [Problem(source, "partition.kind", message, hint)]
     # `has_own_losses` is false for Cox's loss, in which a record's loss depends on other records.
-    is_single = job.training.batch_size == 1 and not job.trains_script
-    if task is not None and not task.has_own_losses and is_single:
+    has_batches_of_one = job.training.batch_size == 1 and not job.trains_script
+    if task is not None and not task.has_own_losses and has_batches_of_one:
         message = f"{task.loss_name} compares the records of a batch, so one is too few"
         return [Problem(source, "training.batch_size", message, "take 32 or more")]
     return []

@@ -102,14 +102,14 @@ def check_wire(job: Job, source: str) -> list[Problem]:
     # topk and sparse send only the largest changes of the public copy. The message must then be a
     # single model, and it must arrive in every round.
     if job.gossip.sends_changes and not conflicts:
-        is_own_topk = is_tolerant and wire == "topk"
-        sends_one_model = is_one_model(job.message_fields) or is_own_topk
+        is_outside_topk = is_tolerant and wire == "topk"
+        sends_one_model = is_one_model(job.message_fields) or is_outside_topk
         # Weighting by quality adds a scalar to the message.
         if not sends_one_model or algorithm.weighting == "quality":
             reason = f"{wire} sends changes of one model, and {algorithm.name} sends more than that"
             fitting = ", ".join(algorithms_with(is_one_model))
             conflicts.append((reason, f'take one of {fitting}, or gossip.wire = "int8"'))
-        if job.accelerates and not is_own_topk:  # Chebyshev acceleration of the averaging
+        if job.accelerates and not is_outside_topk:  # Chebyshev acceleration of the averaging
             reason = "algorithm.contraction needs every round's whole message"
             conflicts.append((reason, 'leave it out, or set gossip.wire = "int8"'))
         rule = job.robust.rule
@@ -155,7 +155,7 @@ def check_personal(job: Job, source: str) -> list[Problem]:
     if not job.model.personal:
         return []
     conflicts = []
-    without = "or leave model.personal out"
+    or_without_personal = "or leave model.personal out"
     if job.trains_script:
         reason = "a training script says itself what it sends"
         conflicts.append((reason, "leave it out, and write gossipd.attach(model[:-1])"))
@@ -163,13 +163,13 @@ def check_personal(job: Job, source: str) -> list[Problem]:
         conflicts.append(("the model values has no layers", "leave it out"))
     if why := why_whole(job.message_fields):
         reason = f"{job.algorithm.name} needs whole messages: {why}"
-        conflicts.append((reason, f"take another algorithm, {without}"))
+        conflicts.append((reason, f"take another algorithm, {or_without_personal}"))
     if job.accelerates:
         reason = "algorithm.contraction needs every round's whole message"
-        conflicts.append((reason, f"leave it out, {without}"))
+        conflicts.append((reason, f"leave it out, {or_without_personal}"))
     if job.gossip.fragments > 1:
         reason = "does not go with gossip.fragments"
-        conflicts.append((reason, f"set gossip.fragments = 1, {without}"))
+        conflicts.append((reason, f"set gossip.fragments = 1, {or_without_personal}"))
     return [Problem(source, "model.personal", *problem) for problem in conflicts]
 
 
@@ -202,15 +202,15 @@ def check_clock(job: Job, source: str) -> list[Problem]:
     conflicts = []
     if not training.round_s:
         return []
-    without = "leave it out"
+    leave_out = "leave it out"
     other_algorithm = f'take "dpsgd" or "{QUASI_GLOBAL}", or leave it out'
     if training.round_s < MIN_ROUND_S:
         conflicts.append((f"must be at least {MIN_ROUND_S} seconds", "0 is off"))
     if job.privacy.active:
         reason = "a private job keeps fixed steps, because its noise is planned for their number"
-        conflicts.append((reason, f"{without}, and set training.local_steps"))
+        conflicts.append((reason, f"{leave_out}, and set training.local_steps"))
     if training.mode != "sync":
-        conflicts.append(("is for sync mode: in async mode, no peer waits anyway", without))
+        conflicts.append(("is for sync mode: in async mode, no peer waits anyway", leave_out))
     # The number of steps varies from round to round. That suits the same algorithms as a script
     # does: those whose local work is plain optimizer steps, and quasi-global momentum.
     if is_code_reference(name):
@@ -221,7 +221,7 @@ def check_clock(job: Job, source: str) -> list[Problem]:
         )
     elif name == QUASI_GLOBAL and job.gossip.fragments > 1:
         reason = f"with fragments, the momentum of {name} spans rounds of different lengths"
-        conflicts.append((reason, f'take "dpsgd", or {without}'))
+        conflicts.append((reason, f'take "dpsgd", or {leave_out}'))
     for key in ("local_epochs", "passes", "delay"):
         if getattr(training, key):
             reason = f"does not go with training.{key}, which needs a known number of steps"
@@ -347,11 +347,11 @@ def weakness(job: Job) -> str:
 def _lost_accuracy(job: Job) -> str:
     """Warn of a robust rule with messages that have only a part of the model, or return ''."""
     gossip = job.gossip
-    form = "fragments" if gossip.fragments > 1 else "topk" if gossip.wire == "topk" else ""
-    if not form or not job.robust.active or job.robust.rule == "mean":
+    compression = "fragments" if gossip.fragments > 1 else "topk" if gossip.wire == "topk" else ""
+    if not compression or not job.robust.active or job.robust.rule == "mean":
         return ""
     return (
-        f"{form} with the rule {job.robust.rule} loses 7 to 14 points of accuracy if the"
+        f"{compression} with the rule {job.robust.rule} loses 7 to 14 points of accuracy if the"
         ' owners\' data are very different; gossip.wire = "int8" costs nothing (gossipd manual'
         " measurements/speed)"
     )

@@ -80,8 +80,8 @@ def as_submitted(job: Job) -> dict[str, Any]:
         # The user has chosen the default graph on purpose. If [gossip] had all keys, the daemon
         # would assume that a program wrote them, and choose the graph itself. So drop one default.
         del table["gossip"]["mixing"]
-    plain: dict[str, Any] = json.loads(json.dumps(table))  # with lists in place of tuples
-    return plain
+    json_table: dict[str, Any] = json.loads(json.dumps(table))  # with lists in place of tuples
+    return json_table
 
 
 def as_shown(template: Job) -> dict[str, Any]:

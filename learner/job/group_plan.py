@@ -151,7 +151,7 @@ def decide(
         can_compress=not any(state.lacks_kernels for state in states.values()),
     )
     bits, turn = _plan(job, workload, states, me=me, rounds_left=rounds_left)
-    gossip = Decision(
+    plain = Decision(
         next_turn=turn,
         slowest=_slowest(credible(states)),
         disbelieved=_disbelieved(states),
@@ -161,29 +161,29 @@ def decide(
 
     if not is_with_all:
         keeps_copies = bits > 0 or any(state.wants_copies for state in others.values())
-        gossip = replace(gossip, wants_copies=bits > 0, keeps_copies=keeps_copies)
+        plain = replace(plain, wants_copies=bits > 0, keeps_copies=keeps_copies)
         # Send whole models until all neighbours have the same copy. The last message is whole too,
         # so that the merge averages models that the scripts have really had.
-        name = own.copy_of(me)
-        is_held = name and all(state.copy_of(me) == name for state in others.values())
+        copy_name = own.copy_of(me)
+        is_held = copy_name and all(state.copy_of(me) == copy_name for state in others.values())
         if bits and is_held and rounds_left:
-            return replace(gossip, form=ChangesOfCopy(name), bits=bits)
-        return gossip
+            return replace(plain, form=ChangesOfCopy(copy_name), bits=bits)
+        return plain
 
     agreement = agreement_at(me, states)
     # The exchange is partial if the members reach different sets of members (`group_digest`).
     # Those that the holders refuse as entrants do not count.
     refused = agreement.refused if agreement else frozenset()
     if len({states[member].group for member in states.keys() - refused}) > 1:
-        gossip = replace(gossip, partial_exchanges=last.partial_exchanges + 1)
+        plain = replace(plain, partial_exchanges=last.partial_exchanges + 1)
     do_all_agree = agreement is not None and agreement.holders == states.keys()
-    if agreement and (do_all_agree or gossip.partial_exchanges <= MAX_PARTIAL_EXCHANGES):
+    if agreement and (do_all_agree or plain.partial_exchanges <= MAX_PARTIAL_EXCHANGES):
         # Plan again from the holders' states, because only these are sure to have reached all.
         of_holders = {member: states[member] for member in agreement.holders}
         joint_bits, turn = _plan(job, workload, of_holders, me=me, rounds_left=rounds_left)
         if joint_bits:
             joint = replace(
-                gossip,
+                plain,
                 form=ChangesOfJoint(agreement.digest),
                 bits=joint_bits if rounds_left else last_bits(joint_bits),
                 next_turn=turn,
@@ -193,9 +193,9 @@ def decide(
             return joint if me in agreement.members else joint.sitting_out()
     # Make no new joint model while the members do not all reach each other. Ignore the first
     # partial exchange, because a member may have sent its state just before another one joined.
-    if gossip.partial_exchanges > 1:
-        return replace(gossip, next_turn=shortest_turn)
-    return replace(gossip, form=WholeForJoint(), partners=tuple(others)) if bits else gossip
+    if plain.partial_exchanges > 1:
+        return replace(plain, next_turn=shortest_turn)
+    return replace(plain, form=WholeForJoint(), partners=tuple(others)) if bits else plain
 
 
 def _disbelieved(states: Mapping[str, MemberState]) -> tuple[str, ...]:

@@ -125,13 +125,13 @@ class Lags:
         previous = self._previous.pop(fragment, None)
         if any(round != own_message.stepped for round in stepped.values()):
             self._keeps_until = number + period * len(self._stepped)
-            row = _weighed(row, stepped, own_message, previous, is_complete=is_complete())
+            row = _weighed_by_lags(row, stepped, own_message, previous, is_complete=is_complete())
         if number < self._keeps_until and row.own_form == Whole():
             self._previous[fragment] = own_message
         return row
 
 
-def _weighed(
+def _weighed_by_lags(
     row: MixingRow,
     stepped: Mapping[str, int],
     own_message: OwnMessage,

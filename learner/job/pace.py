@@ -118,9 +118,9 @@ class ScriptTurns:
 
     def add(self, steps: int) -> bool:
         """Record a turn with at least one step, and return whether it had full length."""
-        is_whole = bool(self._recent) and steps >= MIN_WHOLE_SHARE * max(self._recent)
+        is_full_length = bool(self._recent) and steps >= MIN_WHOLE_SHARE * max(self._recent)
         self._recent.append(steps)
-        return is_whole
+        return is_full_length
 
 
 def effect(steps: int, momentum: float) -> float:
@@ -157,10 +157,10 @@ def effective_steps(paces: Sequence[tuple[int, int]], *, momentum: float, is_rob
     max_effect = min(harmonic_mean, MAX_EXPECTED_SCALE * slowest_effect) * (1 + 1e-9)
     # Find the largest number of steps whose effect stays within that limit.
     step_counts = range(1, max(steps for steps, _ in known) + 1)
-    fitting = bisect.bisect_right(
+    max_steps = bisect.bisect_right(
         step_counts, max_effect, key=lambda steps: effect(steps, momentum)
     )
-    return max(1, fitting)
+    return max(1, max_steps)
 
 
 def scale(steps: int, effective: int, momentum: float) -> float:

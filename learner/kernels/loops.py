@@ -33,13 +33,13 @@ WORD_LEVELS = 32  # the levels in a *word*: 64 bits of quads, which are searched
 
 
 @inner
-def _wide(half: Any) -> Any:
+def _to_float32(half: Any) -> Any:
     """Convert bfloat16 to float32."""
     return uint32(uint32(half) << uint32(16)).view(float32)
 
 
 @inner
-def _narrow(value: Any) -> Any:
+def _to_bfloat16(value: Any) -> Any:
     """Round float32 to bfloat16, with ties to even."""
     bits = float32(value).view(uint32)
     is_odd = bits >> uint32(16) & uint32(1)
@@ -59,9 +59,9 @@ def _total(lanes: Floats) -> float:
 def dot(first: Floats, second: Floats) -> float:
     """Return Σ first · second."""
     lanes = numpy.zeros(LANES, float32)
-    for start in range(0, len(first), LANES):
-        left = first[start : start + LANES]
-        right = second[start : start + LANES]
+    for offset in range(0, len(first), LANES):
+        left = first[offset : offset + LANES]
+        right = second[offset : offset + LANES]
         for i in range(len(left)):
             lanes[i] += left[i] * right[i]
     return _total(lanes)
@@ -75,8 +75,8 @@ def survey(values: Floats) -> tuple[float, float]:
     """Return the sum of the magnitudes, and the largest one."""
     sums = numpy.zeros(LANES, float32)
     peaks = numpy.zeros(LANES, float32)
-    for start in range(0, len(values), LANES):
-        row = values[start : start + LANES]
+    for offset in range(0, len(values), LANES):
+        row = values[offset : offset + LANES]
         for i in range(len(row)):
             magnitude = abs(row[i])
             sums[i] += magnitude
@@ -91,8 +91,8 @@ def bounds_of(weights: Floats, start: Floats) -> tuple[float32, float32, bool]:
     highs = numpy.zeros(LANES, float32)
     for i in range(LANES):
         lows[i] = highs[i] = weights[0]
-    for first in range(0, len(weights), LANES):
-        row = weights[first : first + LANES]
+    for offset in range(0, len(weights), LANES):
+        row = weights[offset : offset + LANES]
         for i in range(len(row)):
             lows[i] = row[i] if row[i] < lows[i] else lows[i]
             highs[i] = row[i] if row[i] > highs[i] else highs[i]
@@ -114,9 +114,9 @@ def quantize(
     levels = numpy.zeros(len(values) + -len(values) % WORD_LEVELS, int8)
     products = numpy.zeros(LANES, float32)
     squares = numpy.zeros(LANES, float32)
-    for first in range(0, len(values), LANES):
-        for lane in range(min(LANES, len(values) - first)):
-            i = uint64(first + lane)
+    for offset in range(0, len(values), LANES):
+        for lane in range(min(LANES, len(values) - offset)):
+            i = uint64(offset + lane)
             value = values[i]
             level = numpy.floor(abs(value) * inverse_step - round_up[i]) + float32(1)
             level = level if level < float32(MAX_LEVEL) else float32(MAX_LEVEL)
@@ -136,10 +136,10 @@ def _escapes_in(word: Any) -> Any:
 
 
 @inner
-def _first_place(escapes: Any, word: int) -> Any:
+def _first_place(escapes: Any, word_index: int) -> Any:
     """Return the index of a word's first escaped level. It is unsigned, which spares numba the test
     for a negative index."""
-    return uint64(WORD_LEVELS * word) + (trailing_zeros(escapes) >> uint64(1))
+    return uint64(WORD_LEVELS * word_index) + (trailing_zeros(escapes) >> uint64(1))
 
 
 @kernel
@@ -246,7 +246,7 @@ def add_within(total: FloatsOut, reference: Floats, low: float, high: float) -> 
 @inner
 def _reference(start: Any, momentum: Any, beta: float) -> Any:
     """Add the lookahead to `start`. It is rounded to bfloat16, as it is for the training steps."""
-    return start + _wide(_narrow(_wide(momentum) * beta))
+    return start + _to_float32(_to_bfloat16(_to_float32(momentum) * beta))
 
 
 @inner
@@ -288,7 +288,7 @@ def tracker_of(gradient: Floats, correction: Halves, kept: float) -> Floats:
     """Return the tracker. `kept` is the fraction of the correction that outlasts a round."""
     tracker = numpy.empty(len(gradient), float32)
     for i in range(len(gradient)):
-        tracker[i] = gradient[i] + _wide(correction[i]) * kept
+        tracker[i] = gradient[i] + _to_float32(correction[i]) * kept
     return tracker
 
 
@@ -296,14 +296,14 @@ def tracker_of(gradient: Floats, correction: Halves, kept: float) -> Floats:
 def store(values: Floats, out: HalvesOut) -> None:
     """Round `values` to bfloat16."""
     for i in range(len(values)):
-        out[i] = _narrow(values[i])
+        out[i] = _to_bfloat16(values[i])
 
 
 @kernel
 def move(start: FloatsOut, momentum: HalvesOut, mixed: Floats) -> None:
     """Set `momentum` to mixed − start, and then `start` to `mixed`."""
     for i in range(len(start)):
-        momentum[i] = _narrow(mixed[i] - start[i])
+        momentum[i] = _to_bfloat16(mixed[i] - start[i])
         start[i] = mixed[i]
 
 
@@ -326,16 +326,16 @@ def correct(
     products = numpy.zeros(LANES, float32)
     squares = numpy.zeros(LANES, float32)
     last_squares = numpy.zeros(LANES, float32)
-    for first in range(0, len(gradient), LANES):
-        for lane in range(min(LANES, len(gradient) - first)):
-            i = uint64(first + lane)
-            last = _wide(correction[i])
-            value = last * kept - tracker[i] * share + _wide(mean_tracker[i])
+    for offset in range(0, len(gradient), LANES):
+        for lane in range(min(LANES, len(gradient) - offset)):
+            i = uint64(offset + lane)
+            last = _to_float32(correction[i])
+            value = last * kept - tracker[i] * share + _to_float32(mean_tracker[i])
             products[lane] += value * last
             squares[lane] += value * value
             last_squares[lane] += last * last
-            correction[i] = _narrow(value)
+            correction[i] = _to_bfloat16(value)
             limit = abs(gradient[i]) * cap if cap else abs(value)
             value = -limit if value < -limit else value
-            capped[i] = _narrow(limit if value > limit else value)
+            capped[i] = _to_bfloat16(limit if value > limit else value)
     return _total(products), _total(squares), _total(last_squares)

@@ -155,15 +155,15 @@ class _Comparison:
         if not (job.leaves_plan or job.plan.auto) or not may_have_plan(job) or owners == 1:
             return job
         training = self._first_job.training
-        short = replace(
+        probe_job = replace(
             job,
             training=replace(job.training, rounds=PROBE_ROUNDS, merge="never"),
             length_keys=None,  # so that the script cannot choose the run length
         )
-        whole = self._run("gossipd", replace(short, plan=PlanSettings()), is_probe=True)
+        whole = self._run("gossipd", replace(probe_job, plan=PlanSettings()), is_probe=True)
         if not whole.follows_plans or whole.error or self._first_weights is None:
             return job
-        compressed_job = replace(short, plan=PlanSettings(bits=ENOUGH_BITS))
+        compressed_job = replace(probe_job, plan=PlanSettings(bits=ENOUGH_BITS))
         compressed = self._run("gossipd", compressed_job, is_probe=True)
 
         # All owners are taken to be equal. An owner's uplink is divided among those to whom it

@@ -152,7 +152,7 @@ class Faults:
         """Draw the peers that miss an exchange."""
         if not (chance := self._conditions.miss):
             return set()
-        return set(torch.nonzero(self._toss(chance, self._count)).flatten().tolist())
+        return set(torch.nonzero(self._draw_mask(chance, self._count)).flatten().tolist())
 
     def sides(self, round: int) -> list[list[int]]:
         """Divide the present peers into the sides of a round, whose peers can reach each other."""
@@ -187,17 +187,17 @@ class Faults:
             missing |= {pair for pair in _pairs(weights) if not late.isdisjoint(pair)}
         if conditions.loss:  # both directions fail together
             links = sorted({(min(pair), max(pair)) for pair in _pairs(weights)})
-            lost = self._toss(conditions.loss, len(links)).tolist()
+            lost = self._draw_mask(conditions.loss, len(links)).tolist()
             for (first_peer, second_peer), fails in zip(links, lost, strict=True):
                 if fails:
                     missing |= {(first_peer, second_peer), (second_peer, first_peer)}
         if conditions.one_way_loss:
             links = sorted(_pairs(weights))
-            lost = self._toss(conditions.one_way_loss, len(links)).tolist()
+            lost = self._draw_mask(conditions.one_way_loss, len(links)).tolist()
             missing |= {link for link, fails in zip(links, lost, strict=True) if fails}
         return missing
 
-    def _toss(self, chance: float, count: int) -> torch.Tensor:
+    def _draw_mask(self, chance: float, count: int) -> torch.Tensor:
         """Draw `count` independent events with this probability, as a mask."""
         return torch.rand(count, generator=self._random) < chance
 

@@ -41,7 +41,7 @@ class _Peer:
         self.decision = Decision()
         self.message = NO_PAYLOAD
         self.scaling = damping.Scaling()  # the factors of scaffold's steps, as it announces them
-        self.history = History(0)  # of earlier exchanges; it decides which entrants are refused
+        self.history = History(round=0)  # of earlier exchanges, for the rules on entrants
         self.in_reach: list[str] = []  # the members whose states it got before this exchange
         self.begin_turn(1)
 

@@ -133,8 +133,8 @@ def load(path: Path) -> Experiment:
 
 def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experiment") -> list[Spec]:
     """List all runs of an experiment. Raises SchemaError if a point gives an invalid job."""
-    count = math.prod(map(len, experiment.grid.values()))
-    if count * max(len(experiment.kinds), 1) * max(len(experiment.seeds), 1) > MAX_RUNS:
+    point_count = math.prod(map(len, experiment.grid.values()))
+    if point_count * max(len(experiment.kinds), 1) * max(len(experiment.seeds), 1) > MAX_RUNS:
         message = f"with seeds and kinds has more than {MAX_RUNS:,} runs, which is the limit"
         raise SchemaError([Problem(source, "grid", message, "split it into several experiments")])
     points = [

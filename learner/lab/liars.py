@@ -120,15 +120,15 @@ class Inboxes:
         """Return the forged messages, by (attacker, victim)."""
         if self._attack is None:
             return {}
-        active = set(present)
-        honest = [peer for peer in self.honest if peer in active]
+        present_set = set(present)
+        honest = [peer for peer in self.honest if peer in present_set]
         added = list(range(-1, -1 - self._each, -1))
         full_knowledge = self._knowledge(messages[honest], full, honest, number)
         forged: dict[tuple[int, int], Tensor] = {}
         # Attackers with the same victims send the same messages, unless the attack `varies` from
         # one attacker to the next.
         forged_by_victims: dict[tuple[int, ...], list[Tensor]] = {}
-        for attacker in [*added, *sorted(self._attackers & active)]:
+        for attacker in [*added, *sorted(self._attackers & present_set)]:
             # A victim is identified by its index in `honest`, which is its row in `Knowledge`. All
             # honest peers are victims of an added attacker.
             rows = [
@@ -138,14 +138,14 @@ class Inboxes:
             ]
             victims = tuple(rows)
             if rows and (self._attack.varies or victims not in forged_by_victims):
-                known = replace(
+                knowledge = replace(
                     full_knowledge,
                     victims=victims,
                     weights=full_knowledge.weights[rows],
                     attacker_weight=full_knowledge.attacker_weight[rows],
                     attacker=attacker,
                 )
-                forged_by_victims[victims] = list(self._attack.forge(known))
+                forged_by_victims[victims] = list(self._attack.forge(knowledge))
             for row, message in zip(rows, forged_by_victims.get(victims, ()), strict=True):
                 forged[attacker, honest[row]] = message
         return forged

@@ -172,21 +172,21 @@ class Lockstep:
 
         self.paces.before(self.round, self._sites)
         presence = self._batches_and_presence(self.present)
-        message = self._train(presence)
+        messages = self._train(presence)
         self.paces.after(self.round, self.present)
         self.local = self.x.clone() if self.keeps_local else None
 
-        sent = self._as_sent(message)
+        sent = self._as_sent(messages)
         mixed = self._mixed(sent)
         # Each peer adds back what the compression has removed from its own message. Otherwise it
         # would lose the part of its training that it has not sent.
-        if sent is not message:
-            mixed += message - sent
-        message = sent  # frees the uncompressed messages
+        if sent is not messages:
+            mixed += messages - sent
+        messages = sent  # frees the uncompressed messages
         # Transfers over slow lines begin now, and arrive in a later round. In a job that cannot use
         # such late messages, peers on slow lines do not mix.
         if self._job.exchanges_over_rounds:
-            self._slow_lines.begin(self.round, self._weights.at(self.round), message)
+            self._slow_lines.begin(self.round, self._weights.at(self.round), messages)
 
         for (batch, is_present), rows in zip(presence, self._by_batch(mixed), strict=True):
             if is_present:
@@ -230,10 +230,10 @@ class Lockstep:
             if (distance(self.shared[self.present]) or 0.0) < EQUAL[job.gossip.wire]:
                 break
             self._matrix_number = number
-            message = self.shared
-            sent = self._as_sent(message)
+            messages = self.shared
+            sent = self._as_sent(messages)
             # As in a round, each peer adds back what the compression has removed.
-            mixed = self._mixed(sent) + (message - sent)
+            mixed = self._mixed(sent) + (messages - sent)
             for batch, rows in zip(self.peer_batches, self._by_batch(mixed), strict=True):
                 batch.trainer.put(rows, batch.shared_ranges)
             sent_models += sum(map(len, self._weights.at(number).rows))
@@ -266,14 +266,14 @@ class Lockstep:
 
     def _complete_exchanges(self) -> None:
         """Apply the exchanges over slow lines whose transfers have ended."""
-        done = self._slow_lines.completed(self.round, self.present)
-        if not done:
+        arrived = self._slow_lines.completed(self.round, self.present)
+        if not arrived:
             return
         own_messages = torch.zeros(self.count, self.peer_batches[0].message_values)
         partner_messages = own_messages.clone()
         # The weight that each peer gives to its partner's message. It stays 0 without an exchange.
         partner_weights = torch.zeros(self.count, 1)
-        for exchange in done:
+        for exchange in arrived:
             # `flip(0)` gives each of the two peers its partner's row.
             own_messages[list(exchange.pair)] = exchange.messages
             partner_messages[list(exchange.pair)] = exchange.messages.flip(0)
@@ -344,7 +344,7 @@ class Lockstep:
         sent_values = self.peer_batches[0].part(1)  # describes the values in round 1's message
         gossip = self._job.gossip
         if gossip.sends_changes:
-            return self._as_copied(messages, sent_values.exact)
+            return self._as_public_copies(messages, sent_values.exact)
         wire = WireFormat(gossip.wire, sent_values, seed=self._job.seed)
         self.message_bytes = wire.size_bytes
         if wire.is_exact:
@@ -355,7 +355,7 @@ class Lockstep:
         ]
         return torch.cat(rows)
 
-    def _as_copied(self, messages: Tensor, exact_count: int) -> Tensor:
+    def _as_public_copies(self, messages: Tensor, exact_count: int) -> Tensor:
         """Let each present peer send its changes, and return the updated public copies.
 
         The row of an absent peer is its unchanged message. The last `exact_count` values of a
@@ -375,7 +375,7 @@ class Lockstep:
     def _blank(self, batch: Algorithm) -> Tensor:
         return torch.zeros(len(batch.trainer), batch.message_values)
 
-    def _mixed(self, message: Tensor) -> Tensor:
+    def _mixed(self, messages: Tensor) -> Tensor:
         """Mix all messages, float32 [n, m], over the exchanges that succeed. Counts the bytes."""
         algorithm = self.peer_batches[0]
         # `full` has the weights of all exchanges, and `remaining` of those that take place.
@@ -388,13 +388,13 @@ class Lockstep:
         if self._masses:
             remaining, self._masses = remaining.by_masses(self._masses)
         if self._mixes_per_peer:
-            return self._mixed_per_peer(message, full, remaining)
+            return self._mixed_per_peer(messages, full, remaining)
         matrix = remaining.matrix
         if algorithm.reweighs:
-            matrix = self._reweighed(matrix, message)
+            matrix = self._reweighed(matrix, messages)
         if self._top_k is not None:
-            return self._mixed_copies(self._top_k, matrix @ message, remaining)
-        return matrix @ message
+            return self._mixed_copies(self._top_k, matrix @ messages, remaining)
+        return matrix @ messages
 
     def _mixed_copies(self, top_k: TopK, means: Tensor, weights: Round) -> Tensor:
         """Move each peer's public copy towards its row of `means`, float32 [n, m], which is the
@@ -410,15 +410,15 @@ class Lockstep:
             means[peer] = top_k.mix(means[peer], self._copies[peer], neighbours)
         return means
 
-    def _mixed_per_peer(self, message: Tensor, full: Round, remaining: Round) -> Tensor:
+    def _mixed_per_peer(self, messages: Tensor, full: Round, remaining: Round) -> Tensor:
         """Apply the job's mixing rule to each peer separately, as on a real network."""
-        inboxes = self._inboxes.of(message, full, remaining, self.round, self.present)
-        mixed = message.clone()
+        inboxes = self._inboxes.of(messages, full, remaining, self.round, self.present)
+        mixed = messages.clone()
         for peer, (received, weights) in inboxes.items():
             # `guard` leaves out the messages with NaN or infinity.
             accepted = guard(received, weights)
             mixture = self._rules[peer](
-                message[peer], accepted.received, accepted.weights, self.round
+                messages[peer], accepted.received, accepted.weights, self.round
             )
             mixed[peer] = mixture.vector
             if self._top_k is None:
@@ -444,11 +444,11 @@ class Lockstep:
         assert self._top_k is not None
         return Copy(message, torch.arange(self._top_k.compared))
 
-    def _reweighed(self, matrix: Tensor, message: Tensor) -> Tensor:
+    def _reweighed(self, matrix: Tensor, messages: Tensor) -> Tensor:
         """Let the algorithm change the mixing matrix. It decides by the scalars at the end of each
         message, such as the sender's loss.
         """
-        scalars = message[:, -len(self.peer_batches[0].scalars) :]
+        scalars = messages[:, -len(self.peer_batches[0].scalars) :]
         dense_matrix = (matrix.to_dense() if matrix.layout != torch.strided else matrix).double()
         presence = self._batches_and_presence(self.present)
         new_rows = [
@@ -457,7 +457,7 @@ class Lockstep:
                 presence, self._by_batch(dense_matrix), strict=True
             )
         ]
-        return torch.cat(new_rows).to(message.dtype)
+        return torch.cat(new_rows).to(messages.dtype)
 
     def _take_losses(self) -> None:
         """Store each peer's training loss of this round in `losses`."""

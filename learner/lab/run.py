@@ -339,7 +339,9 @@ def build(
     liars.check(job.partition.parts)
     torch_device = choose(device)
     setting = Setting(device=lambda: torch_device)  # where a pretrained model computes features
-    dataset, _ = data.load_job_for_run(job, "", data_dir, None, None, setting)
+    dataset, _ = data.load_job_for_run(
+        job, source_override="", data_dir=data_dir, own=None, past=None, setting=setting
+    )
     parts = peer_samples(job, dataset)
     if kind == "centralized":
         job = _centralized(job, len(parts))

@@ -259,13 +259,13 @@ class _PooledScripts(Lockstep):
         self._pool = owners.pool
         self._trainers = owners.trainers
 
-    def _mixed(self, message: Tensor) -> Tensor:
+    def _mixed(self, messages: Tensor) -> Tensor:
         """Give all owners the mean model of those that have taken the most steps. An owner whose
         script has ended lacks the later steps, so its model is left out.
         """
         # `steps` counts the earlier rounds' steps, and `steps_done` those of this round.
         steps = torch.tensor([trainer.steps + trainer.steps_done for trainer in self._trainers])
-        return message[steps == steps.max()].mean(0).expand_as(message).clone()
+        return messages[steps == steps.max()].mean(0).expand_as(messages).clone()
 
     def step(self) -> None:
         """Do one round. Raises CannotPool if no script has pooled any gradients, unless a round is

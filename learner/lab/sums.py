@@ -120,11 +120,11 @@ class MaskedSums(Lockstep):
         # Keep the state from before the training, to restore the peers that are left out of the
         # sum. An algorithm's `memory` is its state between rounds, such as a momentum.
         starts = [(batch.x.to(CPU, copy=True), dict(batch.memory)) for batch in self.peer_batches]
-        message = self._train(self._batches_and_presence(side))
+        messages = self._train(self._batches_and_presence(side))
         self.local = self.x.clone() if self.keeps_local else None
         punctual = set(side) - self._faults.late()
         self.group = self._group_of(punctual) or self._group_of(side)
-        mixed = self._add_mean(message) if self.group else message
+        mixed = self._add_mean(messages) if self.group else messages
         rows = self._by_batch(mixed)
         for peer, (algorithm, is_in_sum) in enumerate(self._batches_and_presence(self.group)):
             start, memory = starts[peer]

@@ -263,13 +263,13 @@ class Weights:
             raise LearnerError("job", self._topology.problem)
         step = (round - 1) % self.period
         if step not in self._cached_rounds:
-            self._cached_rounds[step] = self._make(step)
+            self._cached_rounds[step] = self._build_matrix(step)
         return self._cached_rounds[step]
 
     def links(self, peer: int) -> list[int]:
         return sorted(self._numbers[name] for name in self._topology.links(self._names[peer]))
 
-    def _make(self, step: int) -> Round:
+    def _build_matrix(self, step: int) -> Round:
         """Build the matrix for one step of the period."""
         # Each peer's senders, with the weight that the graph prescribes for each, or None.
         graph_rows = [

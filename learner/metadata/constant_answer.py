@@ -162,8 +162,8 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
                 "its training loss is higher too, so the learning rate is too high", lower_rate
             )
     if is_unclear(scores):
-        kind = "records" if scores.groups == scores.all.get("records") else "groups"
-        cause = f"{scores.groups} held-out {kind} are too few to tell"
+        noun = "records" if scores.groups == scores.all.get("records") else "groups"
+        cause = f"{scores.groups} held-out {noun} are too few to tell"
         return _because(cause, more_records, page=more_on_page)
     # `scores.main` names the task's main metric, or the loss if that metric is undefined, like an
     # AUROC for records of only one class. `main_figure(2)` is that metric for two outputs.

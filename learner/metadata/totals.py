@@ -45,7 +45,7 @@ OF_REGRESSION = (
     " values together."
 )
 OF_INCOMPLETE_ROWS = "Its totals can show a few rows that are left out, or that have a rare value."
-OF_IDLE_SITES = "If it goes on without your rows, the difference can show your site's sums."
+OF_LEFT_OUT_SITE = "If it goes on without your rows, the difference can show your site's sums."
 OF_OUTCOMES_BY_ARM = "It reveals the outcomes by {column}."
 OF_SITE_EFFECTS = (
     "Site effects reveal your site's level of the outcome, unless few records have or lack it, and"
@@ -117,7 +117,7 @@ def revealed_by_statistics(job: Job) -> list[str]:
         if is_masked or not job.study.closed:
             sentences.append(OF_INCOMPLETE_ROWS)
         if not job.privacy.secure_aggregation:
-            sentences.append(OF_IDLE_SITES)
+            sentences.append(OF_LEFT_OUT_SITE)
         if asked.site_effects and asked.regression != "cox":  # Cox's has no intercepts
             sentences.append(OF_SITE_EFFECTS)
     if asked.curves:
@@ -172,9 +172,9 @@ def revealed_by_evaluation(job: Job) -> list[str]:
 
 def why_none_left_out(job: Job, sites: int) -> str:
     """Say why cross-validation cannot train a model without one of the `sites`; '' if it can."""
-    least = max(3, job.training.min_peers)
-    if job.privacy.secure_aggregation and sites <= least:
-        return f"secure aggregation allows no sum of fewer than {least} sites"
+    min_sites = max(3, job.training.min_peers)
+    if job.privacy.secure_aggregation and sites <= min_sites:
+        return f"secure aggregation allows no sum of fewer than {min_sites} sites"
     return ""
 
 

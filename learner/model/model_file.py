@@ -90,7 +90,7 @@ def read(path: Path, model: nn.Module, layout: Layout) -> Found:
     stored_metadata = checkpoint_metadata(path)
     if stored_metadata is None:
         # The file is a state_dict. Add the tensors of the model's LoRA adapters, which it lacks.
-        tensors = with_adapters(model, _own_state(path, model, layout))
+        tensors = with_adapters(model, _read_own_state(path, model, layout))
         kept = {name: tensors.get(name, buffer) for name, buffer in layout.kept(model).items()}
         return Found(layout.gather(tensors), kept, trained=1)
     wanted = {KEPT + name: buffer for name, buffer in layout.kept(model).items()}
@@ -99,7 +99,7 @@ def read(path: Path, model: nn.Module, layout: Layout) -> Found:
     return Found(tensors[VECTOR][0], kept_in(tensors, model, layout), stored_metadata.trained)
 
 
-def _own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor]:
+def _read_own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor]:
     """Read the model's state_dict as gossipd exports it (`own_state`): with any adapters merged
     into the weights.
 
@@ -334,9 +334,9 @@ def _read_header_bytes(file: IO[bytes], path: Path) -> bytes:
     return file.read(claimed)
 
 
-def _parse_header(head: bytes, path: Path) -> dict[str, Any]:
+def _parse_header(header_bytes: bytes, path: Path) -> dict[str, Any]:
     try:
-        table = json.loads(head)
+        table = json.loads(header_bytes)
     except (ValueError, RecursionError):
         raise _no_safetensors(path, "its header is not JSON") from None
     if not isinstance(table, dict):

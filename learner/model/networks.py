@@ -209,13 +209,13 @@ def _freeze_base(module: nn.Module, model: job.Model) -> None:
 
 
 def _refuse_random(
-    module: nn.Module, again: nn.Module, model: job.Model, head: Collection[str]
+    module: nn.Module, rebuilt: nn.Module, model: job.Model, head: Collection[str]
 ) -> None:
     """Raise LearnerError (model) if most frozen weights are random. A weight is random if it
-    differs in `again`, the same module built with other random numbers. Code that sets its own seed
+    differs in `rebuilt`, the same module with other random numbers. Code that sets its own seed
     passes this check.
     """
-    others = dict(again.named_parameters())
+    others = dict(rebuilt.named_parameters())
     weights = dict(module.named_parameters())
     # Without a known head, the body is unknown too, and nothing is checked.
     body = {name: weight for name, weight in weights.items() if name not in head} if head else {}

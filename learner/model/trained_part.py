@@ -58,7 +58,9 @@ def freeze(
     if trained == "all":
         return
     # The layers are the modules that directly hold parameters.
-    layers = [module for module in model.modules() if any(True for _ in module.parameters(False))]
+    layers = [
+        module for module in model.modules() if any(True for _ in module.parameters(recurse=False))
+    ]
     head_ids = {id(model.get_parameter(name)) for name in head}
     # With `head`, freeze parameter by parameter. Without it, freeze each layer but the last as a
     # whole, with its submodules.
@@ -196,8 +198,8 @@ def own_state(model: nn.Module) -> dict[str, Tensor]:
     """Return the own state. The user's parametrizations, such as weight_norm, stay in it."""
     state: dict[str, Tensor] = dict(model.state_dict())
     if has_base_with_adapters(model):
-        pinned = pinned_weights(model) | still_buffers(model)
-        return {name: tensor for name, tensor in state.items() if name not in pinned}
+        constant = pinned_weights(model) | still_buffers(model)
+        return {name: tensor for name, tensor in state.items() if name not in constant}
     for name_prefix, layer in _parametrized(model):
         if _has_adapter(layer):
             # Merge the adapter: `layer.weight` is W + BA. If the user's own parametrizations can
@@ -258,15 +260,15 @@ def _has_adapter(layer: Any) -> bool:
 
 
 def _replaced(
-    state: dict[str, Tensor], name_prefix: str, own: dict[str, Tensor]
+    state: dict[str, Tensor], name_prefix: str, replacements: dict[str, Tensor]
 ) -> dict[str, Tensor]:
-    """Return a state_dict in which the tensors `own` replace the parametrized weight of the layer
+    """Return a state_dict in which `replacements` replace the parametrized weight of the layer
     whose names begin with `name_prefix`.
     """
     others = {
         n: tensor for n, tensor in state.items() if not n.startswith(f"{name_prefix}{ORIGINALS}")
     }
-    return others | {f"{name_prefix}{name}": tensor for name, tensor in own.items()}
+    return others | {f"{name_prefix}{name}": tensor for name, tensor in replacements.items()}
 
 
 def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:

@@ -271,8 +271,8 @@ def open_owners(
         stack.callback(remove_tree, folder, ignore_errors=True)
         starter = _Starter(script, written, folder, mirrors, pools=pools, threads=threads)
         stack.callback(starter.close)
-        starting = stack.enter_context(ThreadPoolExecutor(at_once))
-        working = stack.enter_context(ThreadPoolExecutor(count if pools else at_once))
+        start_executor = stack.enter_context(ThreadPoolExecutor(at_once))
+        work_executor = stack.enter_context(ThreadPoolExecutor(count if pools else at_once))
         # This callback runs first, because the executors' threads wait for the scripts.
         stack.callback(starter.kill)
 
@@ -285,10 +285,10 @@ def open_owners(
         def start_other(number: int) -> Owner:
             return starter.attach(job, number, starter.start(number), pool)
 
-        others = list(starting.map(start_other, range(1, count)))
+        others = list(start_executor.map(start_other, range(1, count)))
         for other in others:
             first.check_same_model(other)
-        owners = Owners(job, [first, *others], working, pool)
+        owners = Owners(job, [first, *others], work_executor, pool)
         owners.put(first.x)
         yield owners
 
@@ -342,7 +342,7 @@ class _Starter:
         }
         script = replace(self._script, directory=self._common.directory)
         if self._mirrors is not None:  # move the script and its working directory into a mirror
-            with _copying():
+            with _explaining_copy_errors():
                 mirror = self._mirror_of[number] = self._mirrors.add(number)
             directory = mirror.place_of(self._mirrors.directory)
             file = os.path.relpath(self._mirrors.script, self._mirrors.directory)
@@ -370,7 +370,7 @@ class _Starter:
             time.sleep(POLL_S)
         proposal = Proposal.read(folder)
         if self._mirrors is not None:
-            with _copying():
+            with _explaining_copy_errors():
                 # Give the other owners what this script has downloaded. Files that it wrote after
                 # it learnt its part may depend on that part, and are not shared.
                 until = proposal.asked_for_part_at or time.time()
@@ -403,7 +403,7 @@ class _Starter:
 
 
 @contextmanager
-def _copying() -> Iterator[None]:
+def _explaining_copy_errors() -> Iterator[None]:
     """Turn an OSError in making a mirror into LearnerError (disk)."""
     try:
         yield
