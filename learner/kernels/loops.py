@@ -1,10 +1,7 @@
 """The kernels. All arithmetic is float32, and the arrays of a call belong to the same block.
 
-Read two modules first. `learner.exchange.level_code` explains levels, quads, escapes and ZEROED,
-and `learner.algorithms.joint` the arithmetic of the last section.
-
 The kernels share one file with their constants, because numba's cache notices changes of this file
-only. `tests/learner/kernels/reference.py` says the same in NumPy.
+only. `tests/learner/kernels/reference.py` computes the same in NumPy.
 """
 
 from __future__ import annotations
@@ -19,27 +16,30 @@ from learner.kernels.blocks import Bytes, Floats, Halves, Levels
 from learner.kernels.compiling import inner, kernel
 
 FloatsOut = Floats  # a kernel may write only into arrays whose type ends in Out
-HalvesOut = Halves
+HalvesOut = Halves  # the bits of bfloat16 values, as uint16
 
 ZERO = float32(0)
 # Value i goes into the partial sum i % LANES. So a loop can use vector instructions of any width,
 # and still adds in the same order.
 LANES = 256
 
+# A value is sent as a whole multiple of a *step*, its *level* (`learner.exchange.level_code`). The
+# levels −1, 0 and 1 take a pair of bits, and four pairs make a byte, a *quad*. Any other level is
+# *escaped*: its pair is ESCAPE, and the level goes into a separate array.
 MAX_LEVEL = 127
-ZEROED = -128
+ZEROED = -128  # the level that makes a weight exactly zero at the receivers, as after pruning
 ESCAPE = 2
-WORD_LEVELS = 32  # in a *word*: 64 bits of quads, which are searched for escapes at once
+WORD_LEVELS = 32  # the levels in a *word*: 64 bits of quads, which are searched for escapes at once
 
 
 @inner
-def _wide(half: Any) -> Any:
+def _to_float32(half: Any) -> Any:
     """Convert bfloat16 to float32."""
     return uint32(uint32(half) << uint32(16)).view(float32)
 
 
 @inner
-def _narrow(value: Any) -> Any:
+def _to_bfloat16(value: Any) -> Any:
     """Round float32 to bfloat16, with ties to even."""
     bits = float32(value).view(uint32)
     is_odd = bits >> uint32(16) & uint32(1)
@@ -59,9 +59,9 @@ def _total(lanes: Floats) -> float:
 def dot(first: Floats, second: Floats) -> float:
     """Return Σ first · second."""
     lanes = numpy.zeros(LANES, float32)
-    for start in range(0, len(first), LANES):
-        left = first[start : start + LANES]
-        right = second[start : start + LANES]
+    for offset in range(0, len(first), LANES):
+        left = first[offset : offset + LANES]
+        right = second[offset : offset + LANES]
         for i in range(len(left)):
             lanes[i] += left[i] * right[i]
     return _total(lanes)
@@ -75,8 +75,8 @@ def survey(values: Floats) -> tuple[float, float]:
     """Return the sum of the magnitudes, and the largest one."""
     sums = numpy.zeros(LANES, float32)
     peaks = numpy.zeros(LANES, float32)
-    for start in range(0, len(values), LANES):
-        row = values[start : start + LANES]
+    for offset in range(0, len(values), LANES):
+        row = values[offset : offset + LANES]
         for i in range(len(row)):
             magnitude = abs(row[i])
             sums[i] += magnitude
@@ -86,13 +86,13 @@ def survey(values: Floats) -> tuple[float, float]:
 
 @kernel
 def bounds_of(weights: Floats, start: Floats) -> tuple[float32, float32, bool]:
-    """Return the smallest and the largest weight, and whether all are as in `start`."""
+    """Return the smallest and the largest weight, and whether all weights equal `start`."""
     lows = numpy.zeros(LANES, float32)
     highs = numpy.zeros(LANES, float32)
     for i in range(LANES):
         lows[i] = highs[i] = weights[0]
-    for first in range(0, len(weights), LANES):
-        row = weights[first : first + LANES]
+    for offset in range(0, len(weights), LANES):
+        row = weights[offset : offset + LANES]
         for i in range(len(row)):
             lows[i] = row[i] if row[i] < lows[i] else lows[i]
             highs[i] = row[i] if row[i] > highs[i] else highs[i]
@@ -108,15 +108,15 @@ def quantize(
 ) -> tuple[Levels, float, float]:
     """Return the levels of `values`, padded to whole words, with Σ level · value and Σ level².
 
-    A magnitude is rounded up if its fraction of a step is at least round_up[i]. A value other than
-    zero gets the level ZEROED if its weight is zero.
+    `values` are changes of the model's `weights`. A magnitude is rounded up if its fraction of a
+    step is at least round_up[i]. A change whose weight is now zero gets the level ZEROED.
     """
     levels = numpy.zeros(len(values) + -len(values) % WORD_LEVELS, int8)
     products = numpy.zeros(LANES, float32)
     squares = numpy.zeros(LANES, float32)
-    for first in range(0, len(values), LANES):
-        for lane in range(min(LANES, len(values) - first)):
-            i = uint64(first + lane)
+    for offset in range(0, len(values), LANES):
+        for lane in range(min(LANES, len(values) - offset)):
+            i = uint64(offset + lane)
             value = values[i]
             level = numpy.floor(abs(value) * inverse_step - round_up[i]) + float32(1)
             level = level if level < float32(MAX_LEVEL) else float32(MAX_LEVEL)
@@ -136,10 +136,10 @@ def _escapes_in(word: Any) -> Any:
 
 
 @inner
-def _first_place(escapes: Any, word: int) -> Any:
+def _first_place(escapes: Any, word_index: int) -> Any:
     """Return the index of a word's first escaped level. It is unsigned, which spares numba the test
     for a negative index."""
-    return uint64(WORD_LEVELS * word) + (trailing_zeros(escapes) >> uint64(1))
+    return uint64(WORD_LEVELS * word_index) + (trailing_zeros(escapes) >> uint64(1))
 
 
 @kernel
@@ -192,8 +192,11 @@ def has_zeroed(escaped: Levels) -> bool:
 def add_decoded(
     total: FloatsOut, quads: Bytes, escaped: Levels, unit: float, reference: Floats, share: float
 ) -> None:
-    """Add share · level · unit to `total`, and −share · reference for ZEROED. `quads` must cover
-    `total`, and `escaped` must have at least the length `count_escapes`."""
+    """Decode a message, and add it to `total` with the mixing weight `share`.
+
+    A level decodes as level · unit, and ZEROED as −reference. `quads` must cover `total`, and
+    `escaped` must have at least `count_escapes(quads)` levels.
+    """
     fours = numpy.empty(len(quads), uint32)
     for i in range(len(quads)):
         quad = uint32(quads[i])
@@ -236,13 +239,14 @@ def add_within(total: FloatsOut, reference: Floats, low: float, high: float) -> 
         total[i] = high if value > high else value
 
 
-# The joint model and `scaffold`.
+# The joint model and `scaffold` (`learner.algorithms.joint`). `start` has the joint weights at the
+# start of the turn, `momentum` their last move, and beta · momentum is the lookahead.
 
 
 @inner
 def _reference(start: Any, momentum: Any, beta: float) -> Any:
-    """Return start + beta · momentum, with the product in bfloat16, as the steps get it."""
-    return start + _wide(_narrow(_wide(momentum) * beta))
+    """Add the lookahead to `start`. It is rounded to bfloat16, as it is for the training steps."""
+    return start + _to_float32(_to_bfloat16(_to_float32(momentum) * beta))
 
 
 @inner
@@ -254,7 +258,7 @@ def _change(weight: Any, remainder: Any, reference: Any) -> Any:
 
 @kernel
 def reference_of(start: Floats, momentum: Halves, beta: float) -> Floats:
-    """Return the reference r: the joint weights `start`, plus the lookahead."""
+    """Return the reference: `start` plus the lookahead."""
     reference = numpy.empty(len(start), float32)
     for i in range(len(start)):
         reference[i] = _reference(start[i], momentum[i], beta)
@@ -281,10 +285,10 @@ def keep_change(weights: Floats, remainder: FloatsOut, reference: Floats) -> Non
 
 @kernel
 def tracker_of(gradient: Floats, correction: Halves, kept: float) -> Floats:
-    """Return gradient + kept · correction."""
+    """Return the tracker. `kept` is the fraction of the correction that outlasts a round."""
     tracker = numpy.empty(len(gradient), float32)
     for i in range(len(gradient)):
-        tracker[i] = gradient[i] + _wide(correction[i]) * kept
+        tracker[i] = gradient[i] + _to_float32(correction[i]) * kept
     return tracker
 
 
@@ -292,14 +296,14 @@ def tracker_of(gradient: Floats, correction: Halves, kept: float) -> Floats:
 def store(values: Floats, out: HalvesOut) -> None:
     """Round `values` to bfloat16."""
     for i in range(len(values)):
-        out[i] = _narrow(values[i])
+        out[i] = _to_bfloat16(values[i])
 
 
 @kernel
 def move(start: FloatsOut, momentum: HalvesOut, mixed: Floats) -> None:
-    """Set `start` to `mixed`, and `momentum` to that move."""
+    """Set `momentum` to mixed − start, and then `start` to `mixed`."""
     for i in range(len(start)):
-        momentum[i] = _narrow(mixed[i] - start[i])
+        momentum[i] = _to_bfloat16(mixed[i] - start[i])
         start[i] = mixed[i]
 
 
@@ -322,16 +326,16 @@ def correct(
     products = numpy.zeros(LANES, float32)
     squares = numpy.zeros(LANES, float32)
     last_squares = numpy.zeros(LANES, float32)
-    for first in range(0, len(gradient), LANES):
-        for lane in range(min(LANES, len(gradient) - first)):
-            i = uint64(first + lane)
-            last = _wide(correction[i])
-            value = last * kept - tracker[i] * share + _wide(mean_tracker[i])
+    for offset in range(0, len(gradient), LANES):
+        for lane in range(min(LANES, len(gradient) - offset)):
+            i = uint64(offset + lane)
+            last = _to_float32(correction[i])
+            value = last * kept - tracker[i] * share + _to_float32(mean_tracker[i])
             products[lane] += value * last
             squares[lane] += value * value
             last_squares[lane] += last * last
-            correction[i] = _narrow(value)
+            correction[i] = _to_bfloat16(value)
             limit = abs(gradient[i]) * cap if cap else abs(value)
             value = -limit if value < -limit else value
-            capped[i] = _narrow(limit if value > limit else value)
+            capped[i] = _to_bfloat16(limit if value > limit else value)
     return _total(products), _total(squares), _total(last_squares)

@@ -113,11 +113,12 @@ class Conditions:
         yield from self._impossible_order(events, count)
 
     def _impossible_order(self, events: list[Event], count: int) -> Iterator[str]:
+        """Replay the events in their order, and yield the first that cannot happen."""
         present = set(range(count)) - set(self.absent)
         if not present:
             yield "absent: at least one peer must be present at the start"
             return
-        # Within a round, peers join before others leave (`Faults.churn`).
+        # Sort by round, and then "joins" before "leaves", as `Faults.churn` applies them.
         for action, (at, peer) in sorted(events, key=lambda event: (event[1][0], event[0])):
             if (peer in present) == (action == "joins"):
                 hint = "; list it in absent, or let it leave before" if action == "joins" else ""
@@ -151,7 +152,7 @@ class Faults:
         """Draw the peers that miss an exchange."""
         if not (chance := self._conditions.miss):
             return set()
-        return set(torch.nonzero(self._toss(chance, self._count)).flatten().tolist())
+        return set(torch.nonzero(self._draw_mask(chance, self._count)).flatten().tolist())
 
     def sides(self, round: int) -> list[list[int]]:
         """Divide the present peers into the sides of a round, whose peers can reach each other."""
@@ -171,7 +172,7 @@ class Faults:
         return min((at for at in rounds if at > round), default=None)
 
     def without_failed(self, weights: Round, *, push: bool, round: int = 1) -> Round:
-        """Return a round's matrix without the exchanges that fail. `push` is true for push-sum."""
+        """Return a round's matrix without the transfers that fail. `push` is true for push-sum."""
         return weights.without(self.failed(weights, round), push=push)
 
     def failed(self, weights: Round, round: int) -> set[tuple[int, int]]:
@@ -186,17 +187,17 @@ class Faults:
             missing |= {pair for pair in _pairs(weights) if not late.isdisjoint(pair)}
         if conditions.loss:  # both directions fail together
             links = sorted({(min(pair), max(pair)) for pair in _pairs(weights)})
-            lost = self._toss(conditions.loss, len(links)).tolist()
+            lost = self._draw_mask(conditions.loss, len(links)).tolist()
             for (first_peer, second_peer), fails in zip(links, lost, strict=True):
                 if fails:
                     missing |= {(first_peer, second_peer), (second_peer, first_peer)}
         if conditions.one_way_loss:
             links = sorted(_pairs(weights))
-            lost = self._toss(conditions.one_way_loss, len(links)).tolist()
+            lost = self._draw_mask(conditions.one_way_loss, len(links)).tolist()
             missing |= {link for link, fails in zip(links, lost, strict=True) if fails}
         return missing
 
-    def _toss(self, chance: float, count: int) -> torch.Tensor:
+    def _draw_mask(self, chance: float, count: int) -> torch.Tensor:
         """Draw `count` independent events with this probability, as a mask."""
         return torch.rand(count, generator=self._random) < chance
 

@@ -1,16 +1,15 @@
 """Simulates sync peers: in each round all train, and then all mix at once.
 
-`round_of(batch)` has the two verbs of a peer batch: `snapshot` trains and returns the messages, and
-`apply` updates the models from the mixed messages. With top-k, the senders' public copies are mixed
-in place of their messages.
+`round_of(batch).snapshot` trains a peer batch and returns its messages, and `.apply` updates its
+models from the mixed messages. With top-k (`gossip.wire` topk or sparse), the senders' public
+copies are mixed in place of their messages.
 
 Rules kept here:
 - the algorithm objects are the same as on a real network. Only the exchange differs, because all
   messages are in one matrix;
 - a joining peer starts from the average of its neighbours' models. As on a real network, each
   neighbour has the weight samples × (1 + rounds done);
-- the state of an absent peer does not change;
-- a peer's records count in the total of all peers from its first round on (`learner.lab.sites`).
+- the state of an absent peer does not change.
 """
 
 from __future__ import annotations
@@ -54,10 +53,7 @@ ADDED_LIAR = -1  # the sender's number for an added liar
 
 
 class Lockstep:
-    """All n peers of a synchronous run. It implements `learner.lab.run.Peers`.
-
-    `bytes_sent` has, for each peer, the total that it has sent to all its receivers.
-    """
+    """All n peers of a synchronous run. It implements `learner.lab.run.Peers`."""
 
     def __init__(
         self,
@@ -77,8 +73,7 @@ class Lockstep:
 
         - `parts`: the indices of each peer's training samples, int64;
         - `alone`: the peers do not learn each other's numbers of records, as in a baseline;
-        - `singly`: each peer gets its own algorithm object, even if the conditions do not require
-          that;
+        - `singly`: each peer is its own peer batch, even if the conditions do not require that;
         - `trainers`: one for each peer, to replace the trainers that the job describes.
         """
         if liars.flip_labels:
@@ -91,6 +86,7 @@ class Lockstep:
         singly = singly or conditions.churns or (alone and are_announced(job)) or by_clock
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
         self.peer_batches = [algorithms.build(trainer, job) for trainer in trainers]
+        # Simulates the time, and the peers' paces in rounds by the clock.
         self.paces = Paces(job, self.peer_batches, conditions.work, alone=alone)
         # Each peer has its own mixing rule, because a rule that a user has written may keep state.
         self._rules = [rule_of(job) for _ in parts]
@@ -107,16 +103,17 @@ class Lockstep:
             initial = torch.cat([batch.as_message() for batch in self.peer_batches])
             self._copies = {peer: Copy(row, NO_PLACES) for peer, row in enumerate(initial)}
         self._samples = [len(part) for part in parts]
+        # The numbers of records that the peers announce. Each counts from its peer's first round.
         self._sites = Sites(job, parts, liars=liars)
         if not alone:
             self._sites.add(self.present, weights)
         self._alone = alone
-        # Only in a merge that weighs the peers by their records: see `Round.by_masses`.
+        # In a merge by records, how many records each model stands for (`Round.by_masses`).
         self._masses: list[float] = []
         # The rounds of training in each model. A joining peer takes the number from its neighbours.
         self._rounds_done = [0] * len(parts)
         self.for_each: ForEach = map  # runs a function on all batches; the caller may replace it
-        self.bytes_sent = [0] * len(parts)
+        self.bytes_sent = [0] * len(parts)  # by each peer, to all its receivers together
         self.message_bytes = 0  # the size of one message in the last exchange
         self.round = 0
         # Selects the mixing matrix: the number of the round, or of the exchange within the merge.
@@ -171,29 +168,29 @@ class Lockstep:
         self.round += 1
         self._matrix_number = self.round
         self._apply_churn()
-        self._complete_exchanges()
+        self._complete_exchanges()  # those over slow lines
 
         self.paces.before(self.round, self._sites)
         presence = self._batches_and_presence(self.present)
-        message = self._train(presence)
+        messages = self._train(presence)
         self.paces.after(self.round, self.present)
         self.local = self.x.clone() if self.keeps_local else None
 
-        sent = self._as_sent(message)
+        sent = self._as_sent(messages)
         mixed = self._mixed(sent)
         # Each peer adds back what the compression has removed from its own message. Otherwise it
         # would lose the part of its training that it has not sent.
-        if sent is not message:
-            mixed += message - sent
-        message = sent  # frees the uncompressed messages
+        if sent is not messages:
+            mixed += messages - sent
+        messages = sent  # frees the uncompressed messages
         # Transfers over slow lines begin now, and arrive in a later round. In a job that cannot use
         # such late messages, peers on slow lines do not mix.
         if self._job.exchanges_over_rounds:
-            self._slow_lines.begin(self.round, self._weights.at(self.round), message)
+            self._slow_lines.begin(self.round, self._weights.at(self.round), messages)
 
         for (batch, is_present), rows in zip(presence, self._by_batch(mixed), strict=True):
             if is_present:
-                if self._job.runs_ahead(self.round):
+                if self._job.runs_ahead(self.round):  # the steps of `training.delay`
                     round_of(batch).overlap()
                 round_of(batch).apply(rows)
                 batch.trainer.check()
@@ -221,7 +218,7 @@ class Lockstep:
         self.peer_batches = [Consensus(batch.trainer, job) for batch in self.peer_batches]
         self._top_k = None
         self._slow_lines = SlowLines((), 1)  # in the merge, peers wait for slow lines
-        if self._mixes_per_peer:
+        if self._mixes_per_peer:  # a robust rule gives no exact average, so keep the job's graph
             max_exchanges = robust_exchanges(len(self.present))
         else:
             # Switch to a cycle of `period` matrices that gives the exact average. Failed exchanges
@@ -233,10 +230,10 @@ class Lockstep:
             if (distance(self.shared[self.present]) or 0.0) < EQUAL[job.gossip.wire]:
                 break
             self._matrix_number = number
-            message = self.shared
-            sent = self._as_sent(message)
+            messages = self.shared
+            sent = self._as_sent(messages)
             # As in a round, each peer adds back what the compression has removed.
-            mixed = self._mixed(sent) + (message - sent)
+            mixed = self._mixed(sent) + (messages - sent)
             for batch, rows in zip(self.peer_batches, self._by_batch(mixed), strict=True):
                 batch.trainer.put(rows, batch.shared_ranges)
             sent_models += sum(map(len, self._weights.at(number).rows))
@@ -269,14 +266,14 @@ class Lockstep:
 
     def _complete_exchanges(self) -> None:
         """Apply the exchanges over slow lines whose transfers have ended."""
-        done = self._slow_lines.completed(self.round, self.present)
-        if not done:
+        arrived = self._slow_lines.completed(self.round, self.present)
+        if not arrived:
             return
         own_messages = torch.zeros(self.count, self.peer_batches[0].message_values)
         partner_messages = own_messages.clone()
         # The weight that each peer gives to its partner's message. It stays 0 without an exchange.
         partner_weights = torch.zeros(self.count, 1)
-        for exchange in done:
+        for exchange in arrived:
             # `flip(0)` gives each of the two peers its partner's row.
             own_messages[list(exchange.pair)] = exchange.messages
             partner_messages[list(exchange.pair)] = exchange.messages.flip(0)
@@ -314,7 +311,8 @@ class Lockstep:
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
         """Give a joining peer its donors' average model. `newcomers` are all that join now."""
         done = self._rounds_done[peer]
-        # A peer that has missed only one round keeps its model, unless it has never trained.
+        # A donor must be two rounds ahead, or one if this peer has never trained. Without enough
+        # donors, the peer keeps its model.
         min_rounds = done + 2 if done else 1
         donors = [
             other
@@ -343,10 +341,10 @@ class Lockstep:
 
     def _as_sent(self, messages: Tensor) -> Tensor:
         """Return the messages as they arrive, after the compression of `gossip.wire`."""
-        sent_values = self.peer_batches[0].part(1)  # as of round 1
+        sent_values = self.peer_batches[0].part(1)  # describes the values in round 1's message
         gossip = self._job.gossip
         if gossip.sends_changes:
-            return self._as_copied(messages, sent_values.exact)
+            return self._as_public_copies(messages, sent_values.exact)
         wire = WireFormat(gossip.wire, sent_values, seed=self._job.seed)
         self.message_bytes = wire.size_bytes
         if wire.is_exact:
@@ -357,7 +355,7 @@ class Lockstep:
         ]
         return torch.cat(rows)
 
-    def _as_copied(self, messages: Tensor, exact_count: int) -> Tensor:
+    def _as_public_copies(self, messages: Tensor, exact_count: int) -> Tensor:
         """Let each present peer send its changes, and return the updated public copies.
 
         The row of an absent peer is its unchanged message. The last `exact_count` values of a
@@ -377,7 +375,7 @@ class Lockstep:
     def _blank(self, batch: Algorithm) -> Tensor:
         return torch.zeros(len(batch.trainer), batch.message_values)
 
-    def _mixed(self, message: Tensor) -> Tensor:
+    def _mixed(self, messages: Tensor) -> Tensor:
         """Mix all messages, float32 [n, m], over the exchanges that succeed. Counts the bytes."""
         algorithm = self.peer_batches[0]
         # `full` has the weights of all exchanges, and `remaining` of those that take place.
@@ -390,13 +388,13 @@ class Lockstep:
         if self._masses:
             remaining, self._masses = remaining.by_masses(self._masses)
         if self._mixes_per_peer:
-            return self._mixed_per_peer(message, full, remaining)
+            return self._mixed_per_peer(messages, full, remaining)
         matrix = remaining.matrix
         if algorithm.reweighs:
-            matrix = self._reweighed(matrix, message)
+            matrix = self._reweighed(matrix, messages)
         if self._top_k is not None:
-            return self._mixed_copies(self._top_k, matrix @ message, remaining)
-        return matrix @ message
+            return self._mixed_copies(self._top_k, matrix @ messages, remaining)
+        return matrix @ messages
 
     def _mixed_copies(self, top_k: TopK, means: Tensor, weights: Round) -> Tensor:
         """Move each peer's public copy towards its row of `means`, float32 [n, m], which is the
@@ -412,15 +410,15 @@ class Lockstep:
             means[peer] = top_k.mix(means[peer], self._copies[peer], neighbours)
         return means
 
-    def _mixed_per_peer(self, message: Tensor, full: Round, remaining: Round) -> Tensor:
+    def _mixed_per_peer(self, messages: Tensor, full: Round, remaining: Round) -> Tensor:
         """Apply the job's mixing rule to each peer separately, as on a real network."""
-        inboxes = self._inboxes.of(message, full, remaining, self.round, self.present)
-        mixed = message.clone()
+        inboxes = self._inboxes.of(messages, full, remaining, self.round, self.present)
+        mixed = messages.clone()
         for peer, (received, weights) in inboxes.items():
             # `guard` leaves out the messages with NaN or infinity.
             accepted = guard(received, weights)
             mixture = self._rules[peer](
-                message[peer], accepted.received, accepted.weights, self.round
+                messages[peer], accepted.received, accepted.weights, self.round
             )
             mixed[peer] = mixture.vector
             if self._top_k is None:
@@ -438,19 +436,19 @@ class Lockstep:
         return mixed
 
     def _copy_of(self, sender: int, message: Tensor) -> Copy:
-        """Return a sender's public copy. A Byzantine sender claims that it has sent all values of
-        its `message` in this round.
+        """Return a sender's public copy. A liar's copy is its `message`, and it claims that it has
+        just sent all values, so that they get the full step.
         """
         if sender in self._inboxes.honest:
             return self._copies[sender]
         assert self._top_k is not None
         return Copy(message, torch.arange(self._top_k.compared))
 
-    def _reweighed(self, matrix: Tensor, message: Tensor) -> Tensor:
-        """Let the algorithm change the mixing matrix. It decides by the *scalars*, single numbers
-        that each peer appends to its message.
+    def _reweighed(self, matrix: Tensor, messages: Tensor) -> Tensor:
+        """Let the algorithm change the mixing matrix. It decides by the scalars at the end of each
+        message, such as the sender's loss.
         """
-        scalars = message[:, -len(self.peer_batches[0].scalars) :]
+        scalars = messages[:, -len(self.peer_batches[0].scalars) :]
         dense_matrix = (matrix.to_dense() if matrix.layout != torch.strided else matrix).double()
         presence = self._batches_and_presence(self.present)
         new_rows = [
@@ -459,7 +457,7 @@ class Lockstep:
                 presence, self._by_batch(dense_matrix), strict=True
             )
         ]
-        return torch.cat(new_rows).to(message.dtype)
+        return torch.cat(new_rows).to(messages.dtype)
 
     def _take_losses(self) -> None:
         """Store each peer's training loss of this round in `losses`."""
