@@ -2,7 +2,7 @@
 
 To add one, write a class here, and a function that takes it and returns the answer. Questions and
 answers travel as JSON, so paths are strings, and a job is its canonical JSON. An answer that goes
-unchanged to the owner, through the control API or --json, is a dictionary (`Table`).
+unchanged to the owner, through the control API or --json, is a dictionary.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, TypeVar
 
 Answer = TypeVar("Answer")
-Table = dict[str, Any]
+Table = dict[str, Any]  # a JSON object, not a table of data
 
 
 class Question(Generic[Answer]):
@@ -46,7 +46,7 @@ class ColumnFigures(Question[Table]):
 
     source: str  # where the table is, as in `data.source`
     job: str
-    own: Table  # the owner's settings for the table (`learner.job.columns.OwnTable`)
+    own: Table  # how the owner's table matches the job (`learner.job.columns.OwnTable`)
     least: int  # the fewest records behind a shared number (`share.least_records`)
 
 
@@ -55,14 +55,12 @@ class ColumnFigures(Question[Table]):
 
 @dataclass(frozen=True)
 class CheckCode(Question[None]):
-    """Check that the code `references` can be imported. `code` is the source text if the job brings
-    its own code.
-    """
+    """Check that the classes and functions that a job names can be imported."""
 
     answered_by = "learner.job.references:check_code"
 
-    references: list[str]
-    code: str = ""
+    references: list[str]  # their names
+    code: str = ""  # the source text, if the job brings its own code
 
 
 @dataclass(frozen=True)
@@ -78,11 +76,11 @@ class PinBase(Question[Table]):
 
 @dataclass(frozen=True)
 class DownloadBase(Question[None]):
-    """Put a pinned base into `bases_dir`, from the hub if it is not on this machine."""
+    """Put a pinned base into `bases_dir`, from Hugging Face if it is not on this machine."""
 
     answered_by = "learner.job.bases.answers:download"
 
-    pinned: Table
+    pinned: Table  # the base's pin
     bases_dir: str
 
 
@@ -100,9 +98,9 @@ class SavedModel(Question[Table]):
     export: str = ""  # the file to write; '' to evaluate the model
     source: str = ""  # this peer's data source, or '' for the job's
     data_dir: str = ""  # where torchvision finds or stores data sets
-    own: Table = field(default_factory=dict)  # the owner's settings for the table
-    # An error message, set only if the run's version of the preparation is unknown. The child fails
-    # with it if that version matters for these data.
+    own: Table = field(default_factory=dict)  # as in `ColumnFigures`
+    # Set only if it is unknown which version of the preparation the run has used: the error message
+    # with which the child fails if the version matters for these data.
     unknown_preparation: str = ""
     bases: str = ""  # the folder of bases
 
@@ -134,7 +132,7 @@ class RepairCheckpoint(Question[bool]):
 
 @dataclass(frozen=True)
 class DrawLandscape(Question[Table]):
-    """Draw the loss around the models in `folder` into the file `picture`."""
+    """Plot the loss landscape around the models in `folder`, into the file `picture`."""
 
     answered_by = "learner.experiments.live:answer"
 
@@ -157,8 +155,8 @@ class SpentEpsilon(Question[list[float]]):
 
 @dataclass(frozen=True)
 class AffordableRounds(Question[list[tuple[float, int]]]):
-    """Compute how many rounds of `steps` steps stay within the budget. The answer has pairs of a
-    noise multiplier and its rounds.
+    """Compute how many rounds of `steps` steps stay within the privacy budget (ε, δ). The answer
+    has pairs of a noise multiplier and the number of rounds that it allows.
     """
 
     answered_by = "learner.privacy.report:affordable_rounds"

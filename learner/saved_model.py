@@ -70,10 +70,11 @@ def _export(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, Any]
     else:
         meaning = _stored_meaning(job, saved) or _meaning_from_data(job, saved, question)
         module = _model(job, saved, meaning, question.bases)
-    # FREEZING is the version of the rule that chose the frozen layers, which only `_model` needs.
+    # An export does not need the key FREEZING, which only `_model` reads.
     meaning = {key: value for key, value in meaning.items() if key != FREEZING}
     columns = {"columns": job.data.columns} if job.data.columns else {}
-    # "which" tells a run's last model from its best one. Earlier releases did not record it.
+    # "which" tells a run's last model from its best one, and earlier releases did not record it.
+    # Add it if the meaning names its run or is empty. A newest checkpoint has the last model.
     if "run" in meaning or not meaning:
         meaning = meaning | {"which": LAST}
     size = checkpoint.export(Path(question.export), module, {**meaning, **columns})
@@ -84,7 +85,7 @@ def _evaluate(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, An
     """Evaluate the checkpoint's model on this peer's held-out records."""
     dataset = _data(job, question)
     module = _model(job, saved, meaning_of(job, dataset), question.bases)
-    # If the model has an intercept for each site, use that of the site that has evaluated it.
+    # If the model has an intercept for each site, use that of the site that wrote the checkpoint.
     at_site(module, saved.meaning.get("figures_at", ""))
     if not len(dataset.y_test):
         raise LearnerError("data", "there are no held-out records to evaluate the model on")
@@ -92,6 +93,7 @@ def _evaluate(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, An
     began = time.perf_counter()
     evaluation = evaluate(module, dataset.x_test, dataset.y_test, objective=objective, keeps=True)
     evaluation = scored(evaluation, scoring_of(job, dataset), dataset)
+    # With early stopping, even the last model was chosen by metrics. This says on which records.
     chosen_on = last_chosen_on(evaluation, job.training)
     return {
         "round": saved.metadata.round,
@@ -102,14 +104,15 @@ def _evaluate(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, An
         "figures": evaluation.figures,
         "scores": evaluation.scores and dataclasses.asdict(evaluation.scores),
         "last": figures_of(evaluation, saved.metadata.round, chosen_on, is_script=False),
+        # Why the metric `best_by` cannot choose a best model; '' if it can.
         "not_chosen": why_not_chosen(evaluation, job.training.best_by),
         "fingerprint": dataset.fingerprint,
     }
 
 
 def _check_preparation(job: Job, question: SavedModel) -> None:
-    """Raise LearnerError if the unknown version of the preparation matters for these data. If the
-    data cannot be loaded, the checkpoint's meaning is trusted.
+    """For a run whose version of the preparation is unknown: raise LearnerError if the version
+    matters for these data. If the data cannot be loaded, the checkpoint's meaning is trusted.
     """
     try:
         depends = _data(job, question).depends_on_preparation
@@ -150,6 +153,7 @@ def _model(job: Job, saved: Checkpoint, meaning: dict[str, Any], bases_dir: str)
     """The module with the checkpoint's weights. Raises LearnerError."""
     shape = tuple(meaning.get("shape", ()))
     outputs = meaning.get("outputs", 0)
+    # FREEZING is the version of the rule that chose the frozen layers. AS_RELEASED is the first.
     job = job.frozen_by(saved.meaning.get(FREEZING, AS_RELEASED))
     model = networks.build(
         job.model, shape, outputs, job.seed, columns=job.data.columns, bases_dir=bases_dir
@@ -163,6 +167,7 @@ def _model(job: Job, saved: Checkpoint, meaning: dict[str, Any], bases_dir: str)
                 "put back those with which the run was trained",
             ),
         )
+    # Load the flat vector, "x" [1, d], and then the buffers that are kept outside it.
     layout.assign(model, saved.tensors["x"][0])
     layout.put_kept(model, model_file.kept_in(saved.tensors, model, layout))
     return model

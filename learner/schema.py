@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar, get_args, get_origin
 
 T = TypeVar("T")
-MAX_PROBLEMS = 100  # that are reported; a wrong file may have a million
+MAX_PROBLEMS = 100  # the most that are reported; a wrong file may have a million
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class SchemaError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Declared:
-    """What `setting` has declared about one setting."""
+    """One setting's place and default. `setting` explains the last three fields."""
 
     section: str  # '' for a key at the top level
     key: str
@@ -96,8 +96,8 @@ def setting(
 
     The remaining arguments are for the settings of a job:
     - `since` is the protocol version that added the setting. It shows whether an older peer can
-      read a job that uses the setting. It is 0 if the first release had the setting, and 12 for
-      all others that were added up to version 12.
+      read a job that uses the setting. Versions up to 12 are not told apart: it is 0 for a setting
+      of the first release, and at least 12 for any other.
     - `values_since` has the same for single values, such as a new entry of `choices`.
     - `continues`: if a new job differs from the previous job only in such settings, it continues
       that job's training.
@@ -164,7 +164,9 @@ def declared(cls: type[Any], section: str = "") -> tuple[Declared, ...]:
 
 
 def table_without(settings: Any, is_left_out: Callable[[Declared, Any], bool]) -> dict[str, Any]:
-    """`as_table` without some settings, and without the sections that become empty."""
+    """Like `as_table`, without the settings for which `is_left_out(setting, value)` is true.
+    Sections that become empty are left out too.
+    """
     table = as_table(settings)
     cls = settings.__class__
     for entry in declared(cls):
@@ -184,8 +186,7 @@ def suggestion(word: str, known: typing.Iterable[str]) -> str:
 
 
 def commented_toml(cls: type[Any], *, heading: str) -> str:
-    """A TOML text with every key of `cls` commented out: its help, then the key with its
-    default."""
+    """Return a TOML text with each key of `cls`, its help and its default, all as comments."""
     lines = [f"# {line}" for line in heading.splitlines()]
     plain = [f for f in settable(cls) if not _is_section(cls, f)]
     for field in plain:
@@ -243,7 +244,7 @@ _cached_hints = functools.cache(typing.get_type_hints)
 
 
 def _hints(cls: type[Any]) -> dict[str, Any]:
-    return _cached_hints(cls)  # type: ignore[arg-type]  # mypy takes no class for hashable
+    return _cached_hints(cls)  # type: ignore[arg-type]  # mypy misses that classes are hashable
 
 
 def _is_section(cls: type[Any], field: dataclasses.Field[Any]) -> bool:
@@ -253,6 +254,9 @@ def _is_section(cls: type[Any], field: dataclasses.Field[Any]) -> bool:
 def _parse_table(
     cls: type[T], table: dict[str, Any], source: str, prefix: str, problems: list[Problem]
 ) -> T:
+    """Build `cls` from `table`, and append its mistakes to `problems`. `prefix` is '' at the top
+    level, and otherwise the section's name with a dot.
+    """
     fields = {field.name: field for field in settable(cls)}
     hints = _hints(cls)
     values: dict[str, Any] = {}
@@ -289,8 +293,9 @@ def _parse_table(
 
 
 def _convert(hint: Any, raw: Any, source: str, name: str, problems: list[Problem]) -> Any:
-    """`raw` converted to the type `hint`, or a new entry in `problems`. An integer is accepted for
-    a float, a float never for an integer."""
+    """Convert `raw` to the type `hint`. If that fails, append to `problems`; the result is then
+    meaningless. An integer is accepted for a float, but a float never for an integer.
+    """
     origin = get_origin(hint)
     # The only unions are optional types, `X | None`.
     if origin in (typing.Union, types.UnionType):
@@ -309,7 +314,7 @@ def _convert(hint: Any, raw: Any, source: str, name: str, problems: list[Problem
             if len(problems) <= MAX_PROBLEMS
         )
     if origin is dict:
-        hint = dict
+        hint = dict  # the types of its keys and values are not checked
     if hint is float and isinstance(raw, int) and not isinstance(raw, bool):
         # float() raises an error for an integer beyond the range of floats, so use infinity.
         return float(raw) if raw.bit_length() < 1024 else math.inf if raw > 0 else -math.inf

@@ -116,7 +116,9 @@ def serve(channel: Channel, learner: Learner) -> None:
     """Answer commands one after the other until the daemon closes the channel."""
 
     def pause(working: Working) -> None:
+        """Report progress, and answer other commands. The learner calls this during long work."""
         channel.send(working)
+        # A command that only waits for a script may be abandoned (`_Replaced`).
         answer_until_go_on(is_replaceable=bool(working.no_script))
 
     def answer_until_go_on(*, is_replaceable: bool = False) -> None:
@@ -130,7 +132,7 @@ def serve(channel: Channel, learner: Learner) -> None:
             reply, outgoing = answer(command, payload)
             del payload  # so that the reply can hand the shared memory back to the daemon
             channel.send(reply, outgoing)
-            del outgoing
+            del outgoing  # so that its memory is not held during the wait for the next command
 
     def answer(command: Message, payload: Received) -> Answer:
         while True:

@@ -5,7 +5,7 @@ Each part of a frame's payload travels by one of five *routes*:
 - FIRST_LENT: a pool's segment is *lent*, with its descriptor. The other process maps and reads it,
   and keeps it mapped for the next loan;
 - LENT: such a segment is lent again, and needs no descriptor;
-- SHOWN: the part is a segment that the sender has borrowed from the receiver;
+- SHOWN: the sender only names a segment that it borrowed from the receiver;
 - GIVEN: any other part is copied to a new segment, which the other process may keep.
 
 Rules kept here:
@@ -134,6 +134,7 @@ class Loans:
     def _route(self, part: memoryview) -> int:
         if part.nbytes < SHARED_BYTES:
             return IN_FRAME
+        # `is_lent` is false for a segment that was made to be given away.
         if (segment := segment_of(part)) is None or not segment.is_lent:
             return GIVEN
         # A segment without a descriptor is borrowed, or closed. If it was borrowed through this
@@ -160,6 +161,7 @@ class Loans:
         return segment.number
 
     def _shared_part(self, route: int, number: int, descriptors: Iterator[int]) -> memoryview:
+        """Return a view of a received part that is in a segment."""
         if route == SHOWN:
             return self._lent[number][-1]
         if route == GIVEN:
@@ -168,15 +170,16 @@ class Loans:
             if len(self._mapped) == MAX_MAPPED:
                 raise ValueError(f"more than {MAX_MAPPED} segments are lent")
             self._mapped[number] = Segment(mmap.mmap(next(descriptors), 0), None, number)
-        returned = self._returned  # capturing `self` would keep all other segments alive
+        # For FIRST_LENT and LENT: `lease` calls back when the last view is gone. The callback must
+        # not capture `self`, which would keep all other segments alive.
+        returned = self._returned
         return lease(self._mapped[number], lambda segment: returned.append(segment.number))
 
 
 def _descriptor_to_give(part: memoryview) -> int:
     """Return a new descriptor of a segment with this part, which the other process may keep."""
     segment = segment_of(part)
-    # `is_lent` is false for a segment that was made to be given away. That one needs no copy.
-    if segment is not None and not segment.is_lent:
+    if segment is not None and not segment.is_lent:  # it was made to be given, so it needs no copy
         assert segment.descriptor is not None
         return os.dup(segment.descriptor)
     return copy_to_new_segment(part)

@@ -1,11 +1,11 @@
 """The messages between the daemon and its learner.
 
 The daemon sends one command at a time, and the learner sends exactly one reply. During long work
-the learner first replies with Working. The daemon can then send commands in LOOKS, and continues
-the work with GoOn; the reply to GoOn is the next Working or the result.
+the learner pauses, and replies with Working. The daemon may then send the commands in LOOKS.
+It continues the work with GoOn, whose reply is the next Working or the result.
 
 Numbers in a payload are little-endian. Both processes run the same version on one machine and the
-socketpair is private, so the decoder only detects programming errors. No Trio.
+socketpair is private, so the decoder only detects programming errors.
 
 The other modules of this folder define most messages. This module exports them again, except those
 of `sums`, `means` and `records`.
@@ -159,8 +159,8 @@ __all__ = [
 class Working:
     """A progress report during long work.
 
-    Before Configured, the learner may be computing the features of records with a base.
-    Then `done` and `steps` count records, and `left_s` estimates the remaining seconds.
+    During Configure, the long work may be to compute a base's features for all records. Then `done`
+    and `steps` count records, and `left_s` estimates the remaining seconds.
     """
 
     round: int  # the round that is being trained
@@ -172,7 +172,7 @@ class Working:
 
 @dataclass(frozen=True, slots=True)
 class GoOn:
-    """Continue after Working. Answered like the command that started the work."""
+    """Continue the work after Working."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +183,7 @@ class Failed:
     # 'bug'. The kind 'anew' asks for a new learner, which can continue from the checkpoint.
     kind: str
     message: OwnerMessage  # tells the owner what to do
-    reason_code: str = ""  # for other peers (`learner.job.reasons`)
+    reason_code: str = ""  # the cause that other peers may be told (`learner.job.reasons`)
 
 
 Command = (
@@ -202,7 +202,7 @@ Reply = (
 )  # fmt: skip
 Message = Command | Reply
 
-# Commands that do not change the state of a round, and are allowed during one.
+# The commands that are allowed during a pause, because they do not change the state of the round.
 LOOKS = (
     Snapshot,
     Evaluate,
@@ -254,7 +254,7 @@ def decode(data: bytes) -> Message:
         message_type = _KINDS[kind]
         for name, field_type in _NESTED.get(message_type, {}).items():
             place = message_type.__match_args__.index(name)
-            if place < len(fields):
+            if place < len(fields):  # the last fields may be left out if they have defaults
                 fields[place] = msgspec.convert(fields[place], field_type)
         message: Message = message_type(*fields)
     except (TypeError, msgspec.ValidationError) as error:

@@ -3,11 +3,10 @@
 RunLocal takes the local steps and returns this peer's message, usually its model. The daemon
 exchanges messages with the partners, and then sends Mix.
 
-With a plan, a message may have only the changes to a reference. That is one of two things:
-- it follows from the *joint state*: the joint model and the algorithm's state that goes with it
-  (`learner.exchange.joint_state`). `reference_digest` identifies it, and is '' without one;
-- it is a copy of the sender's model that the receiver keeps. `copy_names` has a checksum of each
-  such copy, by sender.
+With a plan, a message may have only the changes to a reference. Replies name two kinds of these:
+- `reference_digest` identifies the *joint state*, from which a reference follows; '' without one.
+  It is the joint model and the algorithm's state (`learner.exchange.joint_state`);
+- `copy_names` has a checksum of each copy of a sender's model that the learner keeps, by sender.
 """
 
 from __future__ import annotations
@@ -37,7 +36,8 @@ class RunLocal:
     records: int = 0
     sites: int = 0
     effective_steps: int = 0  # in rounds by the clock; 0 if the number is not known
-    # The turn ends with `round`. If it is planned, LocalDone has no payload, and Encode follows.
+    # The span and overlap of the turn that ends with `round`. With a plan, LocalDone has no
+    # payload, and Encode follows.
     turn: Turn = UNPLANNED
 
 
@@ -58,9 +58,8 @@ class LocalDone:
     figures: dict[str, float] = field(default_factory=dict)
     ended: bool = False  # whether the script trains no further, so that later rounds only mix
     samples: int = 0  # a script's current number of training records; 0 for other trainers
-    # With training.round_s: the number of steps that the update is scaled to.
-    effective_steps: int = 0
-    scale: float = 1.0  # the factor of that scaling
+    effective_steps: int = 0  # in rounds by the clock; else 0
+    scale: float = 1.0  # the factor by which the update was scaled to the effective steps
     outlier: OwnerMessage = NO_MESSAGE  # a warning of `training.guard`, for the owner
     can_evaluate: bool = True  # False for a script without `evaluate`
     steps_s: float = 0.0  # a script's seconds in all steps
@@ -68,9 +67,10 @@ class LocalDone:
     follows_plan: bool = False  # whether the script supports plans with a span or an overlap
     reference_digest: str = ""
     copy_names: dict[str, str] = field(default_factory=dict)
-    # How `scaffold` shortens this peer's steps. The daemon announces it to the partners.
+    # Unrelated to `scale`: how `scaffold` shortens this peer's steps (`learner.job.damping`). The
+    # daemon announces it to the partners.
     scaling: Scaling = field(default_factory=Scaling)
-    step_factor: float = 1.0  # the factor by which it has shortened this round's steps
+    step_factor: float = 1.0  # the factor by which `scaffold` has shortened this round's steps
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +97,7 @@ class GiveJointState:
 class TakeJointState:
     """Before Encode, change to the joint state in the payload. Answered by JointStateMoved."""
 
-    digest: str  # which the state must have
+    digest: str  # the expected digest of that state
     own_share: float  # how much of its own model this peer keeps; 0 except after a network split
 
 
@@ -127,9 +127,11 @@ class Encoded:
 
 @dataclass(frozen=True, slots=True)
 class RunAhead:
-    """Between a round's RunLocal and its Mix, take the first `training.delay` steps of the next
-    round. The model stays as it was sent; the next RunLocal adds these steps to the mixed one, and
-    reports them. Answered by RanAhead, or by Working."""
+    """Take the next round's first `training.delay` steps. Answered by RanAhead, or by Working.
+
+    It comes between RunLocal and Mix, and leaves the model as it was sent. The next RunLocal adds
+    these steps to the mixed model, and reports them.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,8 +163,8 @@ class Mix:
     # With gossip.wire topk: neighbours outside `others` whose public copies must be kept.
     copies: tuple[str, ...] = ()
     counts: bool = True  # false if this peer is cut off, and will do the round's work again
-    is_alone: bool = False  # true if others have trained the run, but none is mixed in
-    judged: str = ""  # the sender whose message a following Judge is about; '' for none
+    is_alone: bool = False  # true if no model has arrived, although this peer trains with others
+    judged: str = ""  # the sender whose influence the command Judge will test; '' for none
     scaling: Scaling = field(default_factory=Scaling)  # the partners' agreed `LocalDone.scaling`
 
     @classmethod
@@ -189,7 +191,10 @@ class Mix:
         unweighted: Sequence[Payload] = (),
         **fields: Any,
     ) -> tuple[Mix, list[Payload]]:
-        """Return the command that mixes the senders' `messages` by a row, and its payload."""
+        """Return the command that mixes `messages` with the weights in `row`, and its payload.
+
+        `unweighted` has vectors from peers of early releases, which are added to the model.
+        """
         others = [
             Contribution(sender, row.weights[sender], row.form_of(sender), memoryview(data).nbytes)
             for sender, data in messages.items()
@@ -229,7 +234,7 @@ class Meet:
 
     peer: str = ""  # the neighbour
     round: int = 0  # the round of the neighbour's copy
-    share: float = 0.5  # replaces the factor 1/2, unless the algorithm is a user's own class
+    share: float = 0.5  # the factor of (theirs − mine); a user's own algorithm ignores it
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ from gossipd.system.shared_memory import (
 )
 
 Payload = bytes | bytearray | memoryview
-# Payloads of this size are shared. Smaller ones pass the socket in one call, and need no
+# The smallest payload that is shared. Smaller ones pass the socket in one call, and need no
 # descriptors.
 SHARED_BYTES = 1 << 16
 
@@ -43,11 +43,12 @@ class Segment:
     memory: mmap.mmap
     descriptor: int | None = None  # None if the other process owns the segment, or if it is closed
     number: int = field(default_factory=lambda: next(_numbers))  # unique in its own process
-    is_lent: bool = True  # false if the other process gets the segment for good (`copy_to_give`)
+    # Whether the other process must return the segment. If not, it may keep it (`copy_to_give`).
+    is_lent: bool = True
 
 
 class Lease:
-    """The base class of the buffers that `lease` makes, by which `segment_of` recognizes them."""
+    """A buffer over a segment that is in use (see `lease`). `segment_of` recognizes this class."""
 
     segment: Segment
 
@@ -60,11 +61,11 @@ class Pool:
 
     def __init__(self) -> None:
         self._free: list[Segment] = []  # the most recently used segment is last
-        self._users = 0
+        self._users = 0  # the number of `opened` blocks that have not ended
 
     @contextmanager
     def opened(self) -> Iterator[None]:
-        """Keep unused segments until the last such block ends."""
+        """Keep unused segments for reuse. They are closed when the last `opened` block ends."""
         self._users += 1
         try:
             yield
@@ -74,7 +75,9 @@ class Pool:
                 _close(self._free.pop())
 
     def allocate(self, size_bytes: int) -> memoryview:
-        """Return writable memory, which may hold old data. Raises OSError without enough memory."""
+        """Return writable memory, which may hold old data. Its segment returns to the pool when the
+        last view is gone. Raises OSError without enough memory.
+        """
         if size_bytes < SHARED_BYTES:
             return memoryview(bytearray(size_bytes))
         for place in reversed(range(len(self._free))):
@@ -109,8 +112,9 @@ class Pools:
 
     @contextmanager
     def new(self, run: Callable[[], str]) -> Iterator[Pool]:
-        """Yield a new pool for one learner. Until the block ends, `allocate` uses this pool for the
-        run whose name `run()` returns. All runs of one learner belong to the same job.
+        """Yield a new pool for one learner, which `allocate` uses until the block ends.
+
+        `run()` returns the name of the learner's current run. All its runs belong to the same job.
         """
         entry = run, Pool()
         self._pools.append(entry)
@@ -120,10 +124,10 @@ class Pools:
             self._pools.remove(entry)
 
     def allocate(self, size_bytes: int, scope: str) -> memoryview:
-        """Like `Pool.allocate`, from the pool of the run in `scope` ('RUN' or 'RUN#anything').
+        """Allocate from the pool of the run that `scope` names, as 'RUN' or 'RUN#anything'.
 
-        Without exactly one such pool, the memory is used only once. Two pools match if two jobs
-        have the same text, and so the same name for their runs.
+        Two jobs with the same text give their runs the same name, so two pools can match. Unless
+        exactly one matches, the memory is new, and is never reused.
         """
         pools = [pool for run, pool in self._pools if run() == scope.partition("#")[0]]
         return (pools[0] if len(pools) == 1 else Pool()).allocate(size_bytes)
@@ -176,8 +180,10 @@ def lease(segment: Segment, end: Callable[[Segment], None]) -> memoryview:
 
 @lru_cache(maxsize=16)
 def _lease_type(size_bytes: int) -> Any:
-    """Make a ctypes array type. Slices of a memoryview keep the array alive, and not the view from
-    which they were cut. So the finalizer must belong to such an array.
+    """Make a ctypes array type, to which `lease` can attach its finalizer.
+
+    A finalizer on a memoryview would run too early: a slice does not keep that view alive, but only
+    the array below it.
     """
     return type("SizedLease", (ctypes.c_char * size_bytes, Lease), {})
 

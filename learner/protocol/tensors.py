@@ -2,7 +2,7 @@
 
 The *description* has the names and shapes of the model's tensors, and facts about the data and the
 model. Each fact is a name with a list of strings. There are two kinds:
-- a *required* fact is compared in any case;
+- a *required* fact is always compared;
 - an *optional* fact is compared only if both peers know it. Only a script's model has optional
   facts. An example is "the model's id2label": one script may name its labels, and another may not.
 
@@ -58,14 +58,14 @@ def meaning(facts: Facts, marks: Sequence[str]) -> str:
     The result has entries 'hash of the name=hash of the value', separated by spaces. The required
     facts share one entry, under the empty name.
 
-    It is '' if `digest` is enough: for a model without optional facts and without `marks`.
+    The result is '' for a model with neither optional facts nor `marks`, where `digest` is enough.
     """
     hash_by_name = {
         name: _hash(list(strings)) for name, strings in facts.items() if _is_optional(name)
     }
     if (hash_by_name or marks) and digest(facts):
-        # Earlier releases compare frozen weights by a required fact with a sample of their values,
-        # which includes unused weights. Newer peers compare `marks` (`Configured.frozen`) instead.
+        # Leave out one required fact: a sample of the frozen weights, by which earlier releases
+        # compare them. It includes unused weights, so newer peers compare the marks instead.
         without_samples = {
             name: strings for name, strings in facts.items() if name != frozen.SAMPLES_PROPERTY
         }
@@ -119,8 +119,9 @@ def differences(here: Tensors, there: Tensors, where: str) -> str:
     `where` names the other model's place, such as "in the run". Raises ValueError if the hashes of
     frozen weights cannot be read.
     """
-    # Two facts describe the frozen weights: their hashes, and for earlier releases a sample of
-    # their values. If both models have hashes, these decide. Otherwise the samples do.
+    # Two facts describe the frozen weights: their hashes (the marks), and a sample of their values.
+    # If both models have hashes, `frozen.difference` compares these. Otherwise the loop below
+    # compares the samples.
     frozen_hashes = [[*map(str, model.get(frozen.HASHES_PROPERTY, ()))] for model in (here, there)]
     frozen_difference = (
         frozen.difference(frozen_hashes[0], frozen_hashes[1], where) if all(frozen_hashes) else ""

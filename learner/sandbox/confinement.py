@@ -42,7 +42,7 @@ UNCONFINED = "ask-unconfined"  # the value of learner.code that allows code with
 # The devices in /dev that a confined process may use. Those after "urandom" are for GPUs.
 DEVICES = ("null", "zero", "full", "random", "urandom", "dri", "kfd", "dxg", "nvidia*")
 # This folder has one entry for each thread. It must be writable: NVIDIA's driver names its threads
-# by writing to TID/comm in it, and does not start otherwise.
+# by writing to files in it, and does not start otherwise.
 THREADS = "/proc/self/task"
 # A confined program gets only the environment variables with these names or these prefixes.
 KEPT_VARIABLES = (
@@ -66,7 +66,8 @@ KEPT_PREFIXES = (
     "PYTORCH_",
     "THP_",
 )
-# Texts for the owner. Each one continues the sentence "This machine cannot keep it from".
+# The results of `not_prevented`. Each continues a sentence about a job's code that the owner reads:
+# "This machine cannot keep it from".
 FILES = "your files"
 NETWORK = "the network"
 PROCESSES = "your other programs"
@@ -74,9 +75,9 @@ MODES = "changing the permissions and dates of your files"
 EMPTYING = "emptying your files"
 
 NO_NEW_RIGHTS = 38  # PR_SET_NO_NEW_PRIVS of linux/prctl.h
-# From linux/capability.h. A process of root keeps only CAP_DAC_OVERRIDE and CAP_DAC_READ_SEARCH,
-# with which it reads the data of other users. Landlock still decides which files it may read.
-CAPABILITIES_VERSION = 0x20080522
+CAPABILITIES_VERSION = 0x20080522  # _LINUX_CAPABILITY_VERSION_3 of linux/capability.h
+# CAP_DAC_OVERRIDE and CAP_DAC_READ_SEARCH, with which a process of root reads the data of other
+# users. Landlock still decides which files it may read.
 KEPT_CAPABILITIES = 1 << 1 | 1 << 2
 
 
@@ -90,8 +91,8 @@ class Reach:
 
     read: tuple[str, ...] = ()  # files and folders that it may read
     write: tuple[str, ...] = ()  # folders that it may write; the first also has temporary files
-    # Folders that stay unreadable, even inside a readable folder. `read` and `write` may still name
-    # a path inside them.
+    # Folders that stay unreadable, even inside a readable folder. A path inside them is accessible
+    # only if `read` or `write` names it.
     secrets: tuple[str, ...] = ()
 
 
@@ -133,8 +134,8 @@ def with_home(reach: Reach | None) -> Iterator[Reach | None]:
     The folder is deleted after the block. It has symbolic links to the readable paths in the real
     home, so that a path such as ~/scans still works.
 
-    On Windows this yields None, because links need special rights there, and Python needs its
-    environment variables.
+    On Windows this yields None, so that `environment` changes no home and drops no variable. Links
+    need special rights there, and Python needs its environment variables.
     """
     if reach is None or os.name == "nt":
         yield None
@@ -173,6 +174,7 @@ def not_prevented() -> tuple[str, ...]:
         return FILES, NETWORK, PROCESSES
     if seccomp.is_available():
         return ()
+    # Without the filter only Landlock is left, whose early versions let code truncate any file.
     emptying = (EMPTYING,) if landlock_version < landlock.TRUNCATE_SINCE else ()
     return NETWORK, PROCESSES, MODES, *emptying
 
@@ -202,6 +204,7 @@ def confine(reach: Reach) -> None:
     if len(os.listdir(THREADS)) > 1:
         raise NotConfined("a process with several threads cannot be confined")
     has_filters = seccomp.is_available()
+    # Landlock and seccomp both require that the process can gain no privileges, as by setuid.
     landlock.call("prctl", NO_NEW_RIGHTS, 1, 0, 0, 0)
     _drop_capabilities()
     if (landlock_version := _landlock_level()) > 0:
@@ -225,7 +228,7 @@ def _drop_capabilities() -> None:
     """
     header = ctypes.create_string_buffer(struct.pack("=Ii", CAPABILITIES_VERSION, 0))
     # Three sets of 64 bits: effective, permitted and inheritable. The lower 32 bits of all three
-    # come first, and then the upper ones.
+    # come first. The upper ones follow, and are cleared ("12x").
     sets = ctypes.create_string_buffer(24)
     landlock.call("capget", header, sets)
     kept = (word & KEPT_CAPABILITIES for word in struct.unpack_from("=3I", sets))

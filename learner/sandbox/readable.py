@@ -37,8 +37,7 @@ PACKAGE_FOLDERS = ("site-packages", "dist-packages")
 MODULE_SUFFIXES = (".py", ".pyc", ".so")
 # Folders with these suffixes have an installed package's metadata or libraries.
 PACKAGE_DATA_SUFFIXES = (".dist-info", ".egg-info", ".libs")
-# The folder with gossipd's packages: site-packages, or the source folder if gossipd runs from
-# there.
+# The folder with gossipd's PACKAGES: site-packages, or a clone of its repository.
 CLONE = Path(__file__).resolve().parents[2]
 PACKAGES = ("gossipd", "gossipd_study", "learner", "overlay", "daemon", "cli")
 
@@ -89,12 +88,13 @@ def _installation() -> Iterator[Path]:
     installed as editable.
     """
     for prefix in map(Path, (sys.prefix, sys.base_prefix, sys.base_exec_prefix)):
-        if (prefix / "conda-meta").is_dir():
+        if (prefix / "conda-meta").is_dir():  # a conda environment
             yield prefix
-        # Outside conda, the prefix is not opened as a whole. It can be ~/.local, or a project's
+        # Outside conda, the prefix is not readable as a whole. It can be ~/.local, or a project's
         # folder after `python -m venv .`, and so have private files.
         yield from (prefix / name for name in (*PREFIX_FOLDERS, "pyvenv.cfg"))
     yield from (CLONE / name for name in PACKAGES)
+    # For an editable package, setuptools loads a module whose MAPPING has the source paths.
     for name, finder in list(sys.modules.items()):
         if name.startswith("__editable__"):
             for path in getattr(finder, "MAPPING", {}).values():
@@ -102,7 +102,7 @@ def _installation() -> Iterator[Path]:
 
 
 def _libraries() -> Iterator[Path]:
-    """Yield the shared libraries in the folders of LD_LIBRARY_PATH, where clusters have CUDA."""
+    """Yield the shared libraries in LD_LIBRARY_PATH, through which clusters provide CUDA."""
     for folder in os.environ.get("LD_LIBRARY_PATH", "").split(os.pathsep):
         if os.path.isabs(folder):
             yield from (path for path in _entries(Path(folder)) if ".so" in path.suffixes)
@@ -145,6 +145,7 @@ def _link_targets(data: Iterable[str]) -> Iterator[str]:
             target = os.path.join(real_folder(parent), name)
             if name in ("", ".", "..") or os.path.islink(target):
                 target = os.path.realpath(target)
+            # Skip a target that contains its link, or a link to ".." would expose the whole parent.
             if target in seen or _as_folder(folder).startswith(_as_folder(target)):
                 continue
             seen.add(target)
@@ -155,10 +156,10 @@ def _link_targets(data: Iterable[str]) -> Iterator[str]:
 
 
 def _rules_without_secrets(closed: Sequence[str], path: str) -> Iterator[tuple[str, int]]:
-    """Yield the rules that allow a real path, but not the `closed` folders inside it.
+    """Yield the rules that allow a real path, but not the secrets (`closed`) inside it.
 
     Landlock cannot make an exception below a readable folder. So a folder that contains a secret
-    may only be listed, and its other entries are opened one by one.
+    may only be listed, and each of its other entries gets its own rule.
     """
     folder = _as_folder(path)
     if not any(secret.startswith(folder) for secret in closed):

@@ -29,7 +29,7 @@ from pathlib import Path
 
 from learner.sandbox.landlock import SCOPES_SINCE, TRUNCATE_SINCE, call
 
-# A call's numbers in the order of MACHINES (asm/unistd.h); None where the call does not exist.
+# A call's numbers on x86_64 and on aarch64 (asm/unistd.h); None where the call does not exist.
 Numbers = tuple[int, int | None]
 # The code by which the kernel names each architecture (linux/audit.h).
 MACHINES = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}
@@ -220,17 +220,19 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Instruction]]]:
     refuse = _fail(errno.EPERM)
     yield from _for_each_call(MODES_AND_DATES | OTHER_PROCESSES | KERNEL_SERVICES, [refuse])
     yield from _for_each_call(EXTENDED_ATTRIBUTES, [_fail(errno.ENOTSUP)])
-    # Refuse unless argument 0 is this process. The id 0 also means the caller itself.
+    # `_unless(0, values, refuse)` refuses a call unless its argument 0 is one of the values. Here
+    # that argument must be this process's id, or 0, which also means the caller.
     yield from _for_each_call(RESOURCES, [*_unless(0, (0, own_pid), refuse), ALLOW])
     # OpenMP binds its threads to cores by their ids, and ends the process if that fails. The filter
     # cannot tell these ids from those of other processes. So the call is skipped, without an error.
     yield from _for_each_call(SCHEDULING, [*_unless(0, (0,), _fail(0)), ALLOW])
+    # A priority may be set only for a single process (argument 0), and only for this one.
     for name, kind in (("setpriority", PRIO_PROCESS), ("ioprio_set", IOPRIO_WHO_PROCESS)):
         yield SINGLE[name], [*_unless(0, (kind,), refuse), *_unless(1, (0, own_pid), refuse), ALLOW]
 
-    # Local sockets are allowed, because CUDA does not start unless it can listen on one, and it
-    # looks for its MPS server. Without `connect` and `accept`, they cannot reach another program.
-    # Datagram sockets need neither call, so they are refused.
+    # Local sockets are allowed, because CUDA does not start unless it can listen on one. Without
+    # `connect` and `accept`, they cannot reach another program. Datagram sockets need neither call,
+    # so they are refused.
     no_access = _fail(errno.EACCES)
     connection_types = (SOCK_STREAM, SOCK_SEQPACKET)
     only_local_sockets = [
@@ -240,6 +242,7 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Instruction]]]:
     ]
     yield SINGLE["socket"], only_local_sockets
     yield SINGLE["socketpair"], only_local_sockets
+    # CUDA looks for the server of its Multi-Process Service. This error says that there is none.
     yield SINGLE["connect"], [_fail(errno.ENOENT)]
 
     unknown_ioctl = _fail(errno.ENOTTY)
@@ -259,8 +262,9 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Instruction]]]:
     if level < TRUNCATE_SINCE:
         yield SINGLE["truncate"], [no_access]
     if level < SCOPES_SINCE:
-        # Signals to the process's own workers fail too. With this error, `multiprocessing` then
-        # waits for the worker to end by itself.
+        # This Landlock cannot keep signals inside the sandbox, so allow them only to this process.
+        # Signals to its workers fail too. With ESRCH, `multiprocessing` then waits for the worker
+        # to end by itself.
         no_such_process = _fail(errno.ESRCH)
         yield from _for_each_call(SIGNALS, [*_unless(0, (own_pid,), no_such_process), ALLOW])
         yield SINGLE["pidfd_send_signal"], [no_such_process]
@@ -278,7 +282,7 @@ def _fail(error: int) -> Instruction:
     """Return the instruction that skips the call and gives it this errno. With 0, the call seems to
     succeed.
     """
-    return (RETURN, 0, 0, 0x00050000 | error)
+    return (RETURN, 0, 0, 0x00050000 | error)  # SECCOMP_RET_ERRNO
 
 
 def _if(
