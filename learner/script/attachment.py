@@ -33,8 +33,9 @@ class AttachedScript:
     """The current script of a run, or the last one while none is attached."""
 
     def __init__(self, job: Job, model: RunModel, *, part: int, path: Path, run: Path) -> None:
-        """Listen at the socket `path`. `run` is the folder of the checkpoints. Raises
-        LearnerError (disk)."""
+        """Listen at the socket `path`. `part` is the index of this peer's part of the data, and
+        `run` is the folder of the checkpoints. Raises LearnerError (disk).
+        """
         self.hello = Hello(parameters=[])
         """The script's description of itself; the defaults until the first one attaches."""
         self.samples = 1
@@ -45,7 +46,7 @@ class AttachedScript:
         """Warnings for the script's owner. They are sent before the next turn."""
         self.changed_ranges: Ranges = ()
         """The ranges of the shared model that have changed since the last `send_with_model`."""
-        self.is_joint = False  # whether the shared model is an averaged one, for `Peer.is_joint`
+        self.is_joint = False  # whether the shared model is a joint model; the script is told
         self._job = job
         self._model = model
         self._part = part
@@ -70,16 +71,16 @@ class AttachedScript:
         def report_absence() -> None:
             if server.is_attached:
                 return
-            # A script that has left will not fill its larger memory. Drop that before `on_waiting`,
-            # during which another script may attach and get its own.
+            # The script has left, so it will not complete its growth. Cancel that before
+            # `on_waiting`, during which another script may attach and begin its own.
             model.growth = None
             refusal = server.refusal
             on_waiting(
                 f"{NO_SCRIPT}; the last one was refused: {refusal}" if refusal else NO_SCRIPT
             )
 
-        # `growth` has the larger memory for a script with more layers, until the run switches to
-        # it. A script sends "ready" when it has written its weights to the memory.
+        # While the model grows, `model.growth` has its new, larger memory. A script sends "ready"
+        # when it has written its weights, to that memory or to a model that had none.
         while not server.is_attached or not model.has_weights or model.growth is not None:
             # The connecting script may have just submitted a new run, and must not attach to this
             # one. So report to the daemon first, which can then give the learner the new run.
@@ -130,6 +131,7 @@ class AttachedScript:
         """Send a script the model of a finished run. Raises LearnerError or ChannelClosed."""
         model, reason = load_finished_run(self._job, self._run.parent, hello)
         welcome = self._welcome(hello, hello.run, model, needs_weights=False)
+        # This script only loads the model, so turn off all that serves training.
         welcome = replace(
             welcome,
             is_from_neighbour=hello.run.startswith(RECEIVED),
@@ -141,6 +143,7 @@ class AttachedScript:
         try:
             descriptors = [model.memory.descriptors["model"]]
             channel.send("welcome", segments=descriptors, **welcome.to_message())
+            # These fields, as in `send_with_model`, make the script load the whole model.
             channel.send("finish", model=0, replace=True, changed=[], joint=True, reason=reason)
         except OSError as error:
             message = f"the script cannot get the model's memory ({error.strerror})"
@@ -149,7 +152,9 @@ class AttachedScript:
             model.close()
 
     def _keep_archive(self, descriptor: int) -> None:
-        """Store the script's archive, for exports as a folder (`learner.script.folder`)."""
+        """Store the script's zip file with the configuration files of a library such as
+        transformers. An export as a folder needs them (`learner.script.folder`).
+        """
         growth = self._model.growth
         memory = self._model.memory if growth is None else growth.memory
         try:

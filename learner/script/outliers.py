@@ -6,9 +6,9 @@ learner reports those findings to the owner, and holds back the turns that it ca
 Rules kept here:
 - a turn that is not finite is held back;
 - a turn's size alone is weak evidence, so a large turn without losses only causes a warning;
-- a Flower client, or a script with an older gossipd, cannot compare models, and reports only a
-  turn's mean loss. Its turn is held back if that loss is extreme and the model has changed grossly.
-  So if its data change for good, it loses one turn at most;
+- a Flower client, or a script with an older gossipd, cannot judge its steps. Its turn is held back
+  if the mean loss is extreme and the update is large. The next turn is compared with that loss, so
+  a lasting change of the data costs one turn at most;
 - a private job must not look at the loss, which has no noise. So it holds back a turn whose noised
   change is far larger than the recent ones predict. After PATIENCE successive outliers, the limit
   doubles in each turn, so that a lasting change is accepted in the end;
@@ -35,8 +35,8 @@ from learner.training.outliers import CHECK_DATA, SWITCH_OFF
 # How many turns a private job compares with. A guess: more than most cycles of a learning rate
 # schedule, which the learner cannot see if the script passes no optimizer.
 PRIVATE_TURNS = 200
-# The number of successive bad turns that are tolerated. One bad record can spoil two successive
-# turns, if it ends one epoch and begins the next. This allows one turn more.
+# The number of successive bad turns that are tolerated. One bad record can spoil two, if it ends
+# one epoch and begins the next. The third is a margin.
 PATIENCE = 3
 SIZES_KEY = "script.turn_sizes"  # in a checkpoint: a row of `TurnSizes` for each recent turn
 SIZES_KEY_0_4 = "script.recent_turns"  # release 0.4.0 had two more columns after the first
@@ -59,7 +59,9 @@ class TurnSizes(NamedTuple):
 
     change: float  # the norm of the change of the weights
     steps: float
-    effort: float  # steps × learning rate × sqrt(trained values); 0 if the rate is unknown
+    # The expected length of all steps together: steps × learning rate × sqrt(trained values). It is
+    # 0 if the learning rate is unknown.
+    effort: float
 
 
 class TurnGuard:
@@ -72,7 +74,7 @@ class TurnGuard:
         self._successive_outliers = 0  # counted only in a private job
         self._successive_not_finite = 0  # successive turns with NaN or infinity
         self._held_back_turns = 0  # the total, for the warning
-        self._unjudged_turns = 0  # large turns that were sent
+        self._unjudged_turns = 0  # large turns that were sent, and that the script had not judged
         self._last_loss: float | None = None  # the previous turn's loss, even if it was held back
         self._finding = ""  # the text of the next warning; '' if there is none
         self._advice: tuple[str, ...] = ()  # its remedies; empty for the default ones
@@ -98,12 +100,15 @@ class TurnGuard:
         """Return whether a turn must be discarded. `norm` is the norm of the parameters before the
         turn.
         """
-        # `gossipd.script.protocol` has the fields of `done`.
+        # `gossipd.script.protocol` has the fields of `done`. "rate" is the expected length of one
+        # step, and "share" is the factor of the learning rate in rounds by the clock.
         sizes = done["sizes"]
         effort = done["steps"] * sizes.get("rate", 0.0) * done.get("share", 1.0)
         turn = TurnSizes(sizes["change"], done["steps"], effort)
         total = sum(turn)  # only to detect NaN or infinity in any of the values
-        if not self._is_private:  # a private job must ignore these values, which have no noise
+        # The norms of the optimizer's second moments and of BatchNorm's statistics have no noise,
+        # so a private job must ignore them.
+        if not self._is_private:
             total += sizes.get("moments", 0.0) + sizes.get("statistics", 0.0)
         if not done["finite"] or not math.isfinite(total):
             self._successive_not_finite += 1
@@ -111,6 +116,7 @@ class TurnGuard:
             return True
         self._successive_not_finite = 0
 
+        # "judged" is true if the script has checked the turn by its losses.
         is_unjudged = not self._is_private and not done.get("judged")
         is_worse = is_unjudged and self._has_extreme_loss(done)
         self._last_loss = done.get("loss")
@@ -151,7 +157,7 @@ class TurnGuard:
         return {SIZES_KEY: torch.tensor(list(self._recent), dtype=torch.float64)}
 
     def restore(self, state: State) -> None:
-        """Load the recent turns from a checkpoint. Those before release 0.4.0 lack them."""
+        """Load the recent turns. A checkpoint from before release 0.4.0 has none."""
         self._recent.clear()
         if (rows := state.get(SIZES_KEY, state.get(SIZES_KEY_0_4))) is not None:
             self._recent.extend(TurnSizes(row[0], *row[-2:]) for row in rows.tolist())
@@ -163,8 +169,8 @@ class TurnGuard:
         return MAX_RATIO * (1 << doublings)
 
     def _has_extreme_loss(self, done: Message) -> bool:
-        """Return whether a turn's mean loss is extreme compared with earlier losses. Return False
-        unless those are all positive.
+        """Return whether a turn's mean loss is extreme, compared with its first loss and the
+        previous turn's loss. Return False if one of these is not positive.
         """
         earlier = [loss for loss in (done.get("first_loss"), self._last_loss) if loss is not None]
         if done.get("loss") is None or not earlier or min(earlier) <= 0:
@@ -180,6 +186,7 @@ class TurnGuard:
         largest = TurnSizes(*map(max, zip(*self._recent, strict=True)))
         more_steps = max(1.0, turn.steps / largest.steps)
         more_effort = max(1.0, turn.effort / largest.effort) if largest.effort else more_steps
+        # The lower bound keeps a converged model's tiny changes from making any turn look large.
         return turn.change / max(largest.change * more_effort, MIN_CHANGE * norm)
 
     def _warn_of_size(self, done: Message, ratio: float) -> None:

@@ -1,7 +1,7 @@
 """Holds the model of a run that scripts train, and checks that each new script fits it.
 
-Besides its layout, a model has facts and marks that must be equal at all peers. A script calls the
-facts its *properties*, and the marks its `frozen_hashes`.
+Besides its layout, a model has facts and marks that must be equal at all peers. Here the facts are
+called `properties`, and the marks `frozen_hashes`.
 
 Rules kept here:
 - the first script of a run decides the layout and the properties. They are in the checkpoints, so
@@ -78,7 +78,7 @@ class RunModel:
         self.has_weights = False  # whether the shared memory has been filled with weights
         self.is_all_or_nothing = job.privacy.secure_aggregation
         self.growth: Growth | None = None
-        """Set until the script has written its weights to the new memory."""
+        """Set while the model grows: from `admit` until `grow`."""
         self._job = job
         self._shared = self._new_memory(layout) if layout is not None else None
 
@@ -123,7 +123,8 @@ class RunModel:
         """
         properties = _all_properties(hello)
         hashes = hello.frozen_hashes
-        # Compare the script with the run as two peers compare their models.
+        # Compare the script with the run as two peers compare their models: by hashes. `digest`
+        # covers the required properties, and `meaning` also those that a script may leave out.
         frozen_weights_match = frozen.agree(
             frozen.digest(hashes), frozen.digest(self.frozen_hashes)
         )
@@ -143,8 +144,8 @@ class RunModel:
         self.frozen_hashes = self.frozen_hashes or hashes
 
     def grow(self) -> None:
-        """Switch to the new memory, to which the script has written all its layers. The next
-        learner begins with it."""
+        """Switch to the new memory, to which the script has written all its layers. The learner
+        then saves a checkpoint, and restarts."""
         assert self.growth is not None
         old = self.memory
         self._shared = self.growth.memory
@@ -161,9 +162,9 @@ class RunModel:
                     view.copy_(old_views[entry])
 
     def _refuse_trained_weights(self, hello: Hello, layout: Layout, *, grows: bool) -> None:
-        """Raises LearnerError (script) if the joint model would get weights that were trained
-        here."""
-        if hello.has_stepped is None:  # old releases do not send the field
+        """Raise LearnerError (script) if the joint model would get weights that were trained on
+        this owner's data."""
+        if hello.has_stepped is None:  # an old script does not say whether it has trained
             raise LearnerError("script", TOO_OLD)
         if not self.has_weights and hello.has_stepped:
             raise LearnerError("script", HAS_TRAINED)
@@ -201,12 +202,15 @@ class RunModel:
 
     def _new_memory(self, layout: Layout) -> SharedModel:
         corrects = self._job.algorithm.name == SCAFFOLD
+        # Whether the script may overlap steps with an exchange.
         has_delay = self._job.training.delay > 0 or may_have_plan(self._job)
         return SharedModel(layout, has_delay=has_delay, corrects=corrects)
 
 
 def _all_properties(hello: Hello) -> Properties:
-    """Combine a script's properties with its optional ones, whose names get a prefix."""
+    """Combine a script's required and optional properties (`learner.protocol.tensors`). The prefix
+    OPTIONAL tells them apart.
+    """
     optional = list(hello.optional_properties.items())[:MAX_OPTIONAL]
     return hello.properties | {f"{OPTIONAL}{name}": values for name, values in optional if values}
 

@@ -50,7 +50,8 @@ class ScriptServer:
 
         - `greet` answers a hello with the welcome and the segments' descriptors, or raises
           LearnerError to refuse the script.
-        - `keep` gets the descriptor of the script's archive (`learner.script.folder`).
+        - `keep` gets the descriptor of the script's *archive*, which comes with the message
+          `folder`: a zip file with what an export as a folder needs (`learner.script.folder`).
         - `run` is the name of the current run.
         - `give_earlier` answers a script that asks for another, finished run. It may raise
           LearnerError too.
@@ -106,7 +107,7 @@ class ScriptServer:
         if not wants_current_run:
             if hello.is_run_finished:
                 self._give_earlier(channel, hello)
-            # If that run is not finished, the learner is just changing runs. The script retries.
+            # If that run is not finished, this learner is about to get it, and the script retries.
             channel.close()
         elif self._channel is not None:
             _refuse(channel, "another training script is attached to this peer; end it first")
@@ -184,7 +185,7 @@ class ScriptServer:
         self.read()
 
     def drop(self, refusal: str = "") -> None:
-        """End the connection to the script; `refusal` says why if its model cannot be trained."""
+        """End the connection to the script. If the script was refused, `refusal` says why."""
         self.refusal = refusal or self.refusal
         if self._channel is not None:
             self._channel.close()
@@ -196,7 +197,7 @@ class ScriptServer:
         self._listener.close()
 
     def read(self) -> None:
-        """Sort the messages that have arrived into the inbox."""
+        """Put the messages that have arrived into the inbox, and notice if the script has ended."""
         try:
             while self._channel is not None and (message := self._channel.receive(0.0)) is not None:
                 if message["kind"] == "folder" and self._channel.segments:
@@ -208,7 +209,7 @@ class ScriptServer:
 
     def _pass_on_archive(self, descriptor: int) -> None:
         try:
-            if stat.S_ISREG(os.fstat(descriptor).st_mode):
+            if stat.S_ISREG(os.fstat(descriptor).st_mode):  # reading a pipe could block forever
                 self._keep_archive(descriptor)
         finally:
             os.close(descriptor)

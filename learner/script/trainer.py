@@ -72,14 +72,17 @@ INCOMPLETE_ROUNDS = 3
 SAMPLES_KEY = "script.samples"
 ENDED_KEY = "script.ended"
 JOINT_KEY = "script.joint"  # missing in checkpoints before 0.7.0
+
 NO_PLAN = 0  # the span that tells a script that its turn has no plan
-EVALUATION_S = 600.0  # after this time, a round has no evaluation
+EVALUATION_S = 600.0  # if the script's evaluation takes longer, the round has none
 
 
 class ScriptTrainer:
-    """The `LocalTraining` of one peer with a script, so n is 1."""
+    """Implements `LocalTraining` for one peer. Each round calls `begin`, then `run` for the turn,
+    and then `put` with the mixed model.
+    """
 
-    fails_unchanged = True  # apart from an interrupted `write`
+    fails_unchanged = True  # a `run` that fails leaves `x` as it was, unless it fails in `write`
 
     def __init__(
         self,
@@ -97,6 +100,7 @@ class ScriptTrainer:
         it, this blocks until a script attaches, and calls `wait` regularly with the reason.
         """
         self.model = RunModel(job, known)
+        # In rounds by the clock, this scales each turn's update to the effective steps.
         self.clock = TurnClock() if job.training.round_s else None
         self.guard = TurnGuard(is_private=job.privacy.active) if job.training.guard else None
         self.is_held_back = False  # whether the guard has discarded this round's turn
@@ -104,16 +108,17 @@ class ScriptTrainer:
         self.between_steps: Callable[[], None] = lambda: None
         # How `scaffold` shortens the next turn's steps. This is independent of the clock's scaling.
         self.scaling = damping.Scaling()
-        self.optimizer_kind = ""  # of the last turn; '' if `scaffold` cannot shorten its steps
+        # The last turn's optimizer: "sgd", "adaptive", or '' if its steps cannot be shortened.
+        self.optimizer_kind = ""
         self._job = job
         self._round = 0  # the first round of the turn
-        self.turn = UNPLANNED  # the caller sets it before `begin`
+        self.turn = UNPLANNED  # the turn's span and overlap, which the caller sets before `begin`
         self._norm = 0.0  # the norm of the parameters before the turn, for the guard
         # The norm of the parameters as `check` has computed it, which saves computing it again for
         # the next turn. None if `x` may have changed since.
         self._checked_norm: float | None = None
-        self._drops_momentum = False  # in the script's next turn
-        self._drawn = 0  # the samples of the last turn, if the script reports them
+        self._drops_momentum = False  # whether the next turn must clear the optimizer's momentum
+        self._drawn = 0
         self._progress = Progress(None, 0)  # the losses and steps that are not reported yet
         # The last turn, if `x` has its result and has not been mixed since. Checkpoints include it.
         self._unmixed: UnmixedTurn | None = None
@@ -199,7 +204,8 @@ class ScriptTrainer:
             # With a delay, the script has taken further steps since its last turn. It must end with
             # the shared model instead.
             self._script.reload_model()
-            if self.model.is_all_or_nothing:  # secure aggregation has undone an unfinished round
+            # Secure aggregation has undone any unfinished round, so `x` is the joint model.
+            if self.model.is_all_or_nothing:
                 self.mark_joint()
         self._script.tell(kind, reason)
 
@@ -235,10 +241,10 @@ class ScriptTrainer:
 
     @property
     def steps_left(self) -> int:
-        """How many of training.local_steps `run` has not asked for yet.
+        """How many of one round's `training.local_steps` remain to be passed to `run`.
 
-        The steps of an interrupted turn do not count, because the script takes them again. These
-        are the steps of one round. In a longer turn, the script multiplies them by the span.
+        The steps of an interrupted turn remain too, because the script takes them again. In a turn
+        of several rounds, the script itself multiplies the steps by the span.
         """
         return 0 if self._rests else max(0, self._job.training.local_steps - self._requested_steps)
 
@@ -296,7 +302,7 @@ class ScriptTrainer:
         if not self.model.has_weights:
             raise LearnerError("script", NO_SCRIPT)
         if self._script.has_ended:
-            self._let_others_train()
+            self._let_others_train()  # a new script may attach meanwhile
         if self._rests or self._script.has_ended:
             return
         # The privacy noise was chosen for one sampling rate, and is not valid for another rate.
@@ -328,14 +334,15 @@ class ScriptTrainer:
             if done["steps"] and not self._accept_turn(done):
                 self.is_held_back = True
                 done |= {"steps": 0, "loss": None, "figures": {}}
-            elif not done["steps"] and not done.get("ends"):  # the script's guard has discarded all
+            elif not done["steps"] and not done.get("ends"):
+                # The script goes on but reports no step, so its own guard has discarded them all.
                 self.is_held_back = True
         finally:
             self._is_working = False
         self._last_turn_s = time.monotonic() - began
         self._note_progress(done)
-        # With secure aggregation, a checkpoint has the model from before the turn, so a restart
-        # must repeat the turn.
+        # Remember the turn for checkpoints. With secure aggregation, they have the model from
+        # before the turn instead, so a restart must repeat it.
         if done["steps"] and not self._script.has_ended and not self.model.is_all_or_nothing:
             self._unmixed = UnmixedTurn(
                 self._round, self._progress, self._drawn, span=self.turn.span
@@ -366,6 +373,7 @@ class ScriptTrainer:
         if self.guard is not None:
             self._norm = self._checked_norm or self._parameter_norm()
         self._checked_norm = None
+        # A script of release 0.5.0 expects the correction in the segment for the gradient.
         if self._has_correction and not self._script.hello.reads_segment_names:
             self.model.memory.copy_correction_to_gradient()
         self._script.send_with_model(
@@ -380,7 +388,7 @@ class ScriptTrainer:
             mu=script_mu(self._job),  # the factor of quasi-global momentum, or 0
             corrected=self._has_correction,
             factor=self.scaling.factor,
-            # With SGD, the outer momentum takes the place of the optimizer's own.
+            # This clears the optimizer's momentum. With SGD, scaffold's outer momentum replaces it.
             discards=self._drops_momentum or self.scaling.kind == damping.SGD,
             seconds=training.round_s,
             share=1.0 if self.clock is None else self.clock.rate_share,  # scales the learning rate
@@ -403,8 +411,8 @@ class ScriptTrainer:
     def _check_turn(self, done: Message, counted_steps: int) -> None:
         """Refuse a script that has diverged, or has taken private steps that were not counted.
 
-        After a divergence the optimizer's state is lost too, so only a new process can continue. If
-        the turn has `sizes`, the guard decides instead."""
+        A divergence spoils the optimizer's state too, so only a new process can continue. But if
+        the script has measured its change for the guard (`sizes`), the guard decides instead."""
         if not done["finite"] and not done.get("sizes"):
             self._script.refuse(NOT_FINITE)
         if self._is_private and done["steps"] > counted_steps:
@@ -475,14 +483,16 @@ class ScriptTrainer:
         parameters = self.x[:, : self.layout.trained]
         start = None if scaling.stretch == 1 else parameters.clone()
         self.mark_joint(False)
-        # `carry` and `counts` let the script scale its momentum to match the stretch.
+        # The change is multiplied by `stretch` below. With `carry` and `counts`, the script scales
+        # its momentum to match.
         self._server.send("write", carry=scaling.carry, counts=scaling.counts)
         written = self._server.receive("written")
         self._has_gradient = bool(written.get("gradient"))
-        if self.clock is None:  # a clock scales the rate in its own way
+        # In rounds by the clock, the clock scales the learning rate, so `scaffold` must not.
+        if self.clock is None:
             self.optimizer_kind = str(written.get("optimizer", ""))[:16]
-        # SGD's steps are shortened further, because the outer momentum makes up for that. But it
-        # does not move personal layers, so such a model is treated as with an adaptive optimizer.
+        # `scaffold` shortens SGD's steps more than others, because its outer momentum makes up for
+        # that. That momentum does not move personal layers, so with these, treat SGD as adaptive.
         if self.optimizer_kind == damping.SGD and self._job.model.personal:
             self.optimizer_kind = damping.ADAPTIVE
         if start is not None:
@@ -497,7 +507,7 @@ class ScriptTrainer:
         return self.model.memory.correction
 
     def correct_by(self, correction: Correction | None) -> None:
-        """See CorrectsGradients. The tensors of `correction_buffers` are not copied."""
+        """Make the script add this correction to its gradients in the next turn; None adds none."""
         shared = self.model.memory.correction
         self._has_correction = False
         self._has_gradient = False
@@ -507,7 +517,7 @@ class ScriptTrainer:
             self._has_correction = True
 
     def take_mean_gradient(self) -> Tensor | None:
-        """See CorrectsGradients. It is shared memory, which stays as it is until the next `run`."""
+        """Return the last turn's mean gradient, or None. It is valid until the next `run`."""
         return self.model.memory.gradient if self._has_gradient else None
 
     def note_incomplete_rounds(self, count: int) -> None:
@@ -516,8 +526,8 @@ class ScriptTrainer:
             self._script.warnings.append(NO_PARTNER_GRADIENT)
 
     def _let_others_train(self) -> None:
-        """In an async job, wait for as long as a turn took. Such a peer does not wait for its
-        neighbours, so without training it would use up all rounds of the job at once."""
+        """In an async job, wait for as long as the last turn took. An async peer does not wait for
+        its neighbours, so after its script has ended, it would use up all rounds at once."""
         if self._job.training.mode != "async":
             return
         until = time.monotonic() + self._last_turn_s
@@ -592,8 +602,9 @@ class ScriptTrainer:
         return replace(progress, ended=self._script.has_ended)
 
     def losses_so_far(self) -> Tensor:
-        """The mean loss of the turn, float32 [1]. Raises LearnerError (job) if the script reports
-        none. A round without steps has an infinite loss, so that its quality is 0."""
+        """The mean loss of the turn, float32 [1], for weighting by quality, which is exp(−loss).
+
+        It is infinite without steps. Raises LearnerError (job) if the script reports no loss."""
         if not self._progress.steps:
             return torch.tensor([math.inf])
         if self._progress.losses is None:
@@ -636,6 +647,7 @@ class ScriptTrainer:
             raise LearnerError("checkpoint", ANOTHER_MODEL)
         self.put(state["x"])
         self._unmixed = UnmixedTurn.from_state(state)
+        # Without the key, the model counts as joint unless it has an unmixed turn.
         self.mark_joint(bool(state.get(JOINT_KEY, self._unmixed is None)))
         self._script.drop_own_steps()
         if SAMPLES_KEY in state:

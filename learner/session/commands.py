@@ -89,14 +89,17 @@ class Session:
         self._run_data.begin(self._model.round, self._model.trained)
 
     def _build(self, command: messages.Configure, continues: str) -> None:
-        """Build all parts, with the data's split for continuing the run `continues` ('': none)."""
+        """Build all parts. The data are split so that the model can continue the earlier run named
+        `continues`, which is '' for none.
+        """
         self._run_data = RunData(self._job, command, continues, self._pauses.for_features)
         self._data = self._run_data.dataset
         if command.lie and not self._job.trains_script:  # an attacker may train on falsified data
             self._data = training_data(self._data, command.lie)
         self._build_trainer(command)
         self._algorithm = algorithms.build(self._trainer, self._job)
-        if self._job.training.round_s and self._script is None:  # a script has its own clock
+        # In rounds by the clock, a script's trainer has its own clock.
+        if self._job.training.round_s and self._script is None:
             clock = RoundClock(self._trainer, self._job, lambda: self._pauses.worked_s)
             self._algorithm.clock = clock
         folder = Path(command.checkpoint_dir)
@@ -105,7 +108,7 @@ class Session:
         self._merging = Merging(
             self._job, self._trainer, part=command.part, attacker=attacker, pool=self._pool
         )
-        self._influence = Influence(self._job, self._algorithm, self._data)
+        self._influence = Influence(self._job, self._algorithm, self._data)  # for `judge`
         self._leaks: Leaks | None = None  # built by the first `attack`
         self._part = command.part
         self._model = LocalModel(
@@ -150,9 +153,9 @@ class Session:
             return
         self._exchange.on_model_replaced()
         if self._marks and self._job.sends_trained_part:
-            # The checkpoint has brought its own frozen weights. They differ from the freshly built
-            # ones if they were rounded when this peer joined, or if the model's code now loads
-            # other weights. Keep the first marks unless the difference is more than rounding.
+            # The checkpoint has replaced the frozen weights. If they were only rounded when this
+            # peer joined, the first marks stay. If they differ by more, the model's code now loads
+            # other weights, and the marks must describe those of the checkpoint.
             restored_marks = assembly.frozen_marks(self._job, self._trainer)
             if not frozen.are_near(self._marks, restored_marks):
                 self._marks = restored_marks
@@ -179,7 +182,7 @@ class Session:
     def serving(self, command: messages.Message) -> AbstractContextManager[None]:
         """Return the context in which a command must run. Raises LearnerError.
 
-        With secure aggregation, it hides this peer's unsummed model from the command.
+        With secure aggregation, the command then sees the joint model, without this peer's update.
         """
         return self._exchange.serving(command)
 
@@ -237,8 +240,8 @@ class Session:
         compare these descriptions to tell their owners why (`learner.protocol.tensors`).
         """
         described_facts = {"classes": self._data.class_names, **self._facts}
-        # The next two facts are versions that may differ between releases. They are listed so that
-        # a peer with an older release can name the mismatch.
+        # Add the versions of the preparation, and of the rule that chooses the frozen layers. A
+        # peer with an older release can then name the mismatch.
         if self._data.depends_on_preparation:
             described_facts["data.preparation"] = (f"version {self._data.preparation}",)
         finds_head_as_old_releases = self._job.model.freezes_as_released
@@ -290,7 +293,8 @@ class Session:
         )
         if clock is not None:
             reply = dataclasses.replace(reply, effective_steps=clock.counted, scale=clock.scale)
-            if isinstance(clock, RoundClock):  # a resumed round counts its earlier steps, too
+            # With the built-in trainer, a resumed round also counts its steps before the restart.
+            if isinstance(clock, RoundClock):
                 reply = dataclasses.replace(reply, steps=self._trainer.steps_done)
         return reply, sent
 
@@ -306,6 +310,7 @@ class Session:
         return messages.Encoded(form, self._pauses.worked_s), message
 
     def give_joint_state(self, command: messages.GiveJointState, payload: Received) -> Answer:
+        """As a holder, return the joint model and the algorithm's state for an entrant."""
         return messages.JointStateMoved(), self._planned_exchange.joint.give_state(command.digest)
 
     def take_joint_state(self, command: messages.TakeJointState, payload: Received) -> Answer:
@@ -352,7 +357,7 @@ class Session:
         self._influence.keep(command.judged, completed.judged)  # for a following `judge`
         if self._script is not None and isinstance(self._algorithm, Scaffold):
             self._script.note_incomplete_rounds(self._algorithm.incomplete_rounds)
-        # The algorithm's `finish` hook must run if this was the last round.
+        # Any round may be the last, after which the algorithm's `finish` hook must run.
         self._model.awaits_finish = isinstance(self._algorithm, Finishes)
         if command.counts:
             self._model.round = command.round
@@ -418,7 +423,7 @@ class Session:
         return bootstrapped, NO_PAYLOAD
 
     def _mark_joint(self, is_joint: bool) -> None:
-        """Note whether the model is an average with other peers' models, for `Peer.is_joint`.
+        """Note whether the model is a joint model, which a script can ask (`Peer.is_joint`).
 
         Every write to a script's model clears this flag, so each command that writes sets it again.
         """
@@ -472,7 +477,7 @@ class Session:
         """Test whether the neighbour named by the last Mix helps or harms this peer's model."""
         was_joint = self._script is not None and self._script.is_joint
         judged = self._influence.judge()
-        self._mark_joint(was_joint)
+        self._mark_joint(was_joint)  # the test has written to the model, and has put it back
         return judged, NO_PAYLOAD
 
     def schedule_noise(self, command: messages.ScheduleNoise, payload: Received) -> Answer:
@@ -511,7 +516,7 @@ class Session:
 
     def await_script(self, command: messages.AwaitScript, payload: Received) -> Answer:
         """Wait for a training script. If it trains more layers than the previous script, save a
-        checkpoint and ask the daemon for a new learner.
+        checkpoint, and raise LearnerError (anew), after which the daemon starts a new learner.
         """
         if self._script is not None:
             self._script.wait_for_script(self._pauses.wait_for_script)
@@ -524,7 +529,7 @@ class Session:
         return messages.ScriptAttached(self._trainer.samples[0]), NO_PAYLOAD
 
     def tell_script(self, command: messages.TellScript, payload: Received) -> Answer:
-        """Pass a word such as `pause` to the script. Without a word, describe the script."""
+        """Send the script a message such as `pause`. If `word` is '', describe the script."""
         if self._script is None:
             return messages.ScriptTold(), NO_PAYLOAD
         if not command.word:
@@ -542,7 +547,7 @@ class Session:
         return {} if self._script is None else self._script.idle_sources
 
     def close(self) -> None:
-        """Delete the temporary copy of the model, and end the connection to a training script."""
+        """Delete the model's copy for joining peers, and end the connection to a script."""
         self._joining.drop_copy()
         if self._script is not None:
             self._script.close()

@@ -65,7 +65,9 @@ class ModelFiles:
         self._restored_figures: dict[tuple[int, float], Any] = {}
 
     def export(self, path: str, chosen_on: str = "") -> messages.Exported:
-        """Write the model for `gossipd.load`, with its metrics (see `messages.Export`)."""
+        """Write the model for `gossipd.load`, with its metrics. `chosen_on` is '' for the run's
+        last model. For its best model, it says which records chose it.
+        """
         model = self._model
         evaluation = model.evaluation if model.job.trains_script else model.evaluate_if_changed()
         metadata = self._metadata(evaluation, chosen_on)
@@ -119,8 +121,8 @@ class ModelFiles:
         meaning = {
             key: value for key, value in self._metadata(evaluation).items() if key != "columns"
         }
-        # Record how the model's head was found: as the last assigned layer, as earlier releases did
-        # (AS_RELEASED), or by tracing the outputs (BY_OUTPUTS).
+        # Which layers are frozen can depend on how the head is found, so record that. Earlier
+        # releases took the last assigned layer (AS_RELEASED); BY_OUTPUTS traces the outputs.
         if model.job.depends_on_freezing:
             meaning[FREEZING] = AS_RELEASED if model.job.model.freezes_as_released else BY_OUTPUTS
         finish_flag = {AWAITS_FINISH: torch.ones(1)} if model.awaits_finish else {}
@@ -138,9 +140,10 @@ class ModelFiles:
         return messages.CheckpointSaved(str(path), model.round, seconds, model.figures(evaluation))
 
     def resume(self, earlier: tuple[tuple[str, str, bool], ...]) -> str:
-        """Continue from this run's newest checkpoint. If there is none, continue from the first of
-        the `earlier` runs whose model has the same layout (see `messages.Configure`). Returns the
-        name of that earlier run, or '' if no earlier run was used.
+        """Continue from this run's newest checkpoint, and return ''.
+
+        If there is none, continue from the first of the `earlier` runs whose model has the same
+        layout, and return its name, or '' if none fits. `messages.Configure` describes `earlier`.
         """
         digest = self._model.layout.digest
         if (saved := self._newest(self._folder)) is not None and not self._is_outdated(saved):
@@ -174,7 +177,7 @@ class ModelFiles:
         return ""
 
     def _drop_foreign_memory(self, saved: checkpoint.Checkpoint) -> None:
-        """Clear the algorithm's `memory` if it is from SCAFFOLD, which a script no longer uses."""
+        """Clear the algorithm's state if a script's job has changed from SCAFFOLD to another."""
         job = self._model.job
         if not job.trains_script or job.algorithm.name == SCAFFOLD:
             return
@@ -183,7 +186,7 @@ class ModelFiles:
 
     def _is_outdated(self, saved: checkpoint.Checkpoint) -> bool:
         """Return whether an untrained checkpoint has other frozen layers than the job's code makes
-        now. This happens if the owner has fixed these layers after the neighbours refused them."""
+        now. That happens if the neighbours have refused them, and the owner has corrected them."""
         model = self._model
         layout = self._model.layout
         if saved.metadata.trained or not layout.fixed:
@@ -195,9 +198,9 @@ class ModelFiles:
 
     def _newest(self, folder: Path) -> checkpoint.Checkpoint | None:
         """The newest intact checkpoint in `folder`; damaged ones are logged."""
-        # A script's weights are read directly into the trainer, which overwrites its model. That is
-        # safe only if `resume` will not skip the checkpoint, as secure aggregation may do with an
-        # earlier run's. An exchange that accepts the empty state {} skips none.
+        # To save a copy, a script's weights are read directly into the trainer. That overwrites its
+        # model, so the checkpoint must be sure to be used. This run's always is. An earlier run's
+        # is if the exchange accepts any state, even {}, which secure aggregation does not.
         will_be_used = folder == self._folder or self._model.exchange.may_start_from({})
         reads_in_place = self._model.job.trains_script and will_be_used
         into = {"x": self._model.trainer.x} if reads_in_place else {}
@@ -267,8 +270,8 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     elif data.site:
         meaning["figures_at"] = data.site
     if job.model.base:
-        # From version WHOLE of the preparation on, the key NEEDS_UPGRADE makes old releases refuse
-        # the file, which they would misread.
+        # Old releases would misread a file whose preparation has the version WHOLE or a later one.
+        # The key NEEDS_UPGRADE makes them refuse it.
         meaning["base"] = job.model.pinned | (
             {NEEDS_UPGRADE: True} if data.preparation >= WHOLE else {}
         )

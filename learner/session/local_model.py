@@ -42,8 +42,9 @@ class LocalModel:
         self.round = 0
         self.earlier_rounds = 0  # the rounds that trained the model in earlier runs
         self.awaits_finish = False  # whether the algorithm's `finish` hook is still to be called
-        self.scoring = scoring_of(job, data)
-        self._scores: Scores | None = None  # earlier ones, to reuse the constant answer's metrics
+        self.scoring = scoring_of(job, data)  # computes the task's metrics from predictions
+        # The last evaluation's scores. The next one reuses their metrics of the constant answer.
+        self._scores: Scores | None = None
         self.exchange = exchange
         self._previous: Tensor | None = None  # the weights after the previous round
         self._evaluation: Evaluation | None = None
@@ -62,6 +63,7 @@ class LocalModel:
 
     def evaluate(self) -> Evaluation | None:
         """Evaluate on the held-out records. None without any, or if no script can evaluate."""
+        # The trainer returns a list with at most one evaluation. `keeps` includes the predictions.
         if (evaluation := next(iter(self.trainer.evaluate(self.data, keeps=True)), None)) is None:
             return None
         evaluation = scored(evaluation, self.scoring, self.data, self._scores)
@@ -105,9 +107,9 @@ class LocalModel:
     ) -> Evaluation | None:
         """Replace the model, or `ranges` of it, by `vector`, float32 [d].
 
-        If `is_complete` is true, evaluate the new model and return the result. The optimizer's and
-        the algorithm's state, and the local work of the current round, belong to the old model and
-        are dropped.
+        Returns the new model's evaluation, or None if it still lacks fragments (`is_complete` is
+        false). The optimizer's and the algorithm's state, and the local work of the current round,
+        belong to the old model and are dropped.
         """
         ranges = ranges or self.ranges(0)
         before = fragments.take_to_cpu(self.trainer.x, ranges)
@@ -131,7 +133,7 @@ class LocalModel:
         """
         if not self.job.training.converged_change:
             return None
-        # With fragments, a sample of the values, so that no round copies the whole model.
+        # With k fragments, compare only every k-th value, so that no round copies the whole model.
         sample = self.trainer.x[0, :: self.job.gossip.fragments]
         previous = self._previous
         self._previous = sample.to("cpu", copy=True)
@@ -154,16 +156,17 @@ class LocalModel:
 def take_steps(command: RunLocal, algorithm: Algorithm, exchange: Exchange) -> Vector:
     """Take the local steps of a turn, and return the message. An error undoes them."""
     trainer = algorithm.trainer
-    with on_error(exchange.begin_round(command)):
-        if command.restart:
+    with on_error(exchange.begin_round(command)):  # it returns the function that undoes the round
+        if command.restart:  # the set of participating peers has changed
             algorithm.restart()
+        # If the peers share their sizes, the built-in trainer adapts its penalty and batch size.
         if command.sites and isinstance(trainer, FollowsSites):
             trainer.use_sites(command.records, command.sites)
         if isinstance(trainer, ScriptTrainer):
             trainer.turn = command.turn
         trainer.begin(command.round, rests=command.rests)
-        message = exchange.snapshot(command.round)
-        trainer.check()
+        message = exchange.snapshot(command.round)  # this takes the steps
+        trainer.check()  # raises if a weight is not finite
     return message
 
 

@@ -7,16 +7,16 @@ The daemon sends the shares and slices, and drives a round with these commands, 
 - Mask returns the shares, AddShares returns this peer's slice, and OpenSum checks all slices;
 - Mix makes the next joint model, or discards the round (`apply`).
 
-Theory of operation. Between two rounds, the trainer has the joint model. A round keeps a copy of
-it, while the local steps turn it into this peer's *own model*. The round ends with the next joint
-model or, if it is discarded, with that copy. Personal layers are in neither the sum nor the digest,
-but are restored with the copy.
+Between two rounds, the trainer has the joint model. A round keeps a copy of it, while the local
+steps turn it into this peer's *own model*. The round ends with the next joint model or, if it is
+discarded, with that copy. Personal layers are in neither the sum nor the model's digest, but are
+restored with the copy.
 
 Rules kept here:
 - a command sees the own model only if `_sees_own_model` lists it. For every other command,
   `serving` puts the joint model in its place;
 - a discarded update leaves nothing behind that would be in the next update: the optimizer begins
-  anew, the algorithm's `memory` is restored, and the next round uses new batches;
+  anew, the algorithm's state (`memory`) is restored, and the next round uses new batches;
 - a checkpoint has the joint model, but no key, no optimizer state and no position in the round. So
   restoring a checkpoint is the same as discarding a round;
 - the algorithm's momentum follows from joint models alone (`HasOwnMomentum`).
@@ -81,9 +81,9 @@ class HasOwnMomentum(Protocol):
     """
 
     def share_momentum(self, before: Tensor, memory: Memory) -> None:
-        """Replace this peer's momentum by the mean of all peers' momenta. This is called after a
-        round that gave all peers the same model. `before` and `memory` are the models and the
-        memory from the start of that round.
+        """After a sum, replace this peer's momentum by the mean of all peers' momenta.
+
+        `before` and `memory` are the model and the memory from the start of that round.
         """
 
 
@@ -115,9 +115,9 @@ class SumExchange:
         self._algorithm = algorithm
         self._trainer = algorithm.trainer
         self._pool = pool or Pool()
-        self._values = JointValues(algorithm)
-        self._words = self._values.words
-        self._masked = MaskedUpdates(folder)
+        self._values = JointValues(algorithm)  # selects the values of a model that are summed
+        self._words = self._values.words  # the layout of a message as words
+        self._masked = MaskedUpdates(folder)  # remembers earlier updates, to detect a repeat
         self._round: _Round | None = None  # None between two rounds
         # The tensor for `_Round.start`. Each round reuses it, because allocating memory is slow.
         self._start: Tensor | None = None
@@ -125,7 +125,7 @@ class SumExchange:
 
     @property
     def message_bytes(self) -> int:
-        """The size of all shares together, without the zeros that end them."""
+        """The size of all shares together, without their padding and check words."""
         return self._words.size_bytes
 
     # A round.
@@ -221,12 +221,12 @@ class SumExchange:
         if not round.slices or round.message is None or round.joint is None:
             raise LearnerError("job", f"round {command.round} cannot be mixed: it has no sum")
         with on_error(self.forget):
-            # To save memory, the result overwrites the message. But a message with gradients is
-            # still needed by `keep_gradients`. `joint` is then a padded copy, and is used instead.
+            # To save memory, the result overwrites `message`. If that has gradients, however,
+            # `keep_gradients` still needs it. The result then overwrites `joint`, which is a copy.
             mixed = round.joint if self._words.has_gradient_section else round.message
             joint = round.joint[0].numpy()
             masked_sum.add_mean(joint, round.slices, round.group, self._words, mixed[0].numpy())
-            update.keep_gradients(round.group, mixed[0].numpy())
+            update.keep_gradients(round.group, mixed[0].numpy())  # undoes their rounding
             self._values.mend(mixed[0])  # rounding can make a BatchNorm variance negative
             round_of(self._algorithm).apply(mixed)
             if isinstance(self._algorithm, HasOwnMomentum):
@@ -247,14 +247,15 @@ class SumExchange:
 
     def _offer(self, round: _Round, update: Update) -> sums.SumOffered:
         """Answer OfferSum: describe this peer's update for the other members."""
-        # The exponents of the parameters and of the buffers show whether the model has changed. But
-        # in a message with gradients, the second exponent also covers scalars, so it is left out.
+        # The first two exponents, of the parameters and of the buffers, show whether the model has
+        # changed. In a message with gradients, the second also covers scalars, so it is left out.
         model_exponents = (
             update.exponents[:1] if self._words.has_gradient_section else update.exponents
         )
         # An update of zeros has MIN_EXPONENT. It does not help to hide the other members' updates.
         is_real_update = round.steps > 0 and max(model_exponents) > sums.MIN_EXPONENT
         repeat_reason = why_repeated(self._job, **self._round_length) if is_real_update else ""
+        # Whether the guard has discarded a script's turn.
         is_held_back = isinstance(self._trainer, ScriptTrainer) and self._trainer.is_held_back
         return sums.SumOffered(
             update.key,
@@ -274,8 +275,8 @@ class SumExchange:
         members = min(max(1, len(group)), MAX_MEMBERS)
         payload = self._pool.allocate(members * self._words.slice_bytes(members))
         shares = update.mask(group, context, np.frombuffer(payload, np.uint8).reshape(members, -1))
-        # Before any share is sent, `add` raises SumFailed if nearly the same update was in a sum
-        # with other members (`learner.sums.repeats`).
+        # Before any share is sent, `add` raises SumFailed if an update within `distance` of this
+        # one was in a sum with other members. The distance is 0 if updates cannot repeat.
         if round.steps and (distance := least_distance(self._job, **self._round_length)):
             self._masked.add(digest, [term.member for term in group], update.sketch(), distance)
         round.group = group
@@ -350,9 +351,9 @@ class SumExchange:
         if round is None or _sees_own_model(command):
             yield
             return
-        # After the local steps, `x` is the own model. During them, that holds only for the built-in
-        # trainer. A script (`fails_unchanged`) trains in its own process, and leaves `x` unchanged.
-        # It must not be given other weights meanwhile.
+        # After the local steps, `x` is the own model. During them, it is so only with the built-in
+        # trainer. A script, which `fails_unchanged` shows, trains its own copy. So `x` is still the
+        # joint model, and must not be written while the script works.
         has_own_model = round.update is not None or not trainer.fails_unchanged
         own_model = trainer.x.to("cpu", copy=True) if has_own_model else None
         own_memory = algorithm.memory

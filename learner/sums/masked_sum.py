@@ -100,7 +100,7 @@ class Words:
     """The layout of a message as words: the size and place of each section. It holds no data."""
 
     values: int  # the number of values in all sections together
-    exact: int = 0  # the number of values in the second section: buffers and scalars
+    exact: int = 0  # the number of values in the second section, which always has 32-bit words
     bits: int = 32  # the bits of each word in the first section, the parameters: 16 or 32
     gradient_count: int = 0  # the number of values in the third section; 0 without `scaffold`
     # The number of scalars at the end of the second section. The first scalar is 1 if the member
@@ -149,10 +149,9 @@ class Words:
         sections = self.sections
         for section in sections:
             word_bytes = section.word.itemsize
-            # The section covers the bytes from `start` to `stop` of this share. If the section lies
-            # outside the share, this range is empty.
+            # The section covers the bytes from `start` to `stop` of this share, or none of them.
+            # The last section also covers the padding that fills the last shares.
             start = max(0, section.place.start - part_start)
-            # The last section is extended over the padding that fills the last shares.
             stop = (
                 part_bytes
                 if section is sections[-1]
@@ -227,7 +226,7 @@ class Update:
         self.key = self._secret.public_key().public_bytes_raw()
 
     def term(self, member: str, weight: float = 1.0) -> Term:
-        """Return this update's public description for the other members."""
+        """Return what the other members learn of this update: key, weight and exponents."""
         return Term(member, self.key, weight, self.exponents)
 
     def mask(self, group: Sequence[Term], context: bytes, out: Bytes | None = None) -> Bytes:
@@ -268,20 +267,20 @@ class Update:
         return out
 
     def keep_gradients(self, group: Sequence[Term], mixed: Values) -> None:
-        """Add the rounding error of this peer's gradients to their mean in `mixed` (`add_mean`).
+        """Add the rounding error of this peer's gradients to `mixed`, the result of `add_mean`.
 
-        SCAFFOLD adds a correction to each local gradient g: the group's mean gradient minus g. If
-        all members' gradients are rounded to 0, the correction would be −g, and would cancel g.
-        With the rounding error, the mean is g again, and the correction is 0. A gossip exchange
-        does the same.
+        `scaffold` corrects each local gradient g by the group's mean gradient minus g. If all
+        gradients were rounded to 0, that correction would be −g, and would cancel g. With the
+        rounding error added, the mean is g, and the correction is 0.
         """
         if not self._words.has_gradient_section:
             return
-        # `joint` has zeros for the gradients and scalars, so there the update is the message.
+        # The joint model has zeros in this section, so the update there is `_message` itself.
         gradient_indices = self._words.sections[GRADIENTS].values
         if not _sums_gradients(group):
-            # The sum has no gradients. So assume that all members with gradients had this peer's.
-            # Their weighted fraction is the mean of the first scalar (see `Words.scalars`).
+            # The sum has no gradients. Estimate their mean as if each member with gradients had
+            # the same ones as this peer. The first scalar is 1 at such members, so its mean is
+            # their weighted fraction of the group.
             fraction_with_gradients = mixed[gradient_indices.start - self._words.scalars]
             mixed[gradient_indices] = fraction_with_gradients * self._message[gradient_indices]
             return
@@ -349,9 +348,8 @@ class Update:
 
 
 def _sums_gradients(group: Sequence[Term]) -> bool:
-    """Return whether each member has both an update and gradients, or neither.
-
-    The exponents show both, because a section of zeros has MIN_EXPONENT.
+    """Return whether the sum includes gradients: each member must have both an update and
+    gradients, or neither. The exponents show that, because a section of zeros has MIN_EXPONENT.
     """
     return all(
         (term.exponents[PARAMETERS] > sums.MIN_EXPONENT)
@@ -395,7 +393,9 @@ def check_group(group: Sequence[Term], *, kinds: int = 2) -> None:
 def _streams(
     secret: X25519PrivateKey, group: Sequence[Term], own: int, context: bytes
 ) -> list[tuple[np.ufunc, CipherContext]]:
-    """Like `mask_streams`, with `np.add` or `np.subtract` for each stream."""
+    """For each other member, return `np.add` or `np.subtract`, and the cipher that generates the
+    pair's mask. `own` is this member's index in the group.
+    """
     # The masks depend on a hash of the context and of the whole group. So they cancel only if all
     # members agree on all of it.
     terms = [(term.member, term.key, float(term.weight), term.exponents) for term in group]
@@ -427,7 +427,7 @@ def add_shares(
 
 
 def check_slices(slices: Sequence[Bytes], words: Words) -> None:
-    """Raises SumFailed unless all members' slices have their size and end with zeros."""
+    """Raise SumFailed unless each slice has the right size, and its check words are zero."""
     _check_sizes(slices, words)
     if any(data[-CHECK_BYTES:].any() for data in slices):
         raise SumFailed(NOT_CANCELLED)

@@ -1,11 +1,11 @@
 """The arithmetic of the API's `average`, which needs only numpy.
 
-`learner.protocol.means` has the commands, and the layout of the caller's values.
+The *values* are the bytes of the caller's tensors, and `runs` lists their (type, count) in order.
 
 Without secure aggregation, numbers travel in their own types. The member that owns a slice computes
 its mean in float64 and rounds once, so all members get the same bits. With secure aggregation, the
-numbers go through `masked_sum` as float32. The integers use the section for a model's buffers
-there, which has its own unit, so that a large count does not reduce the precision of the floats.
+numbers go through `masked_sum` as float32. The integers get their own unit there, so that a large
+count does not reduce the precision of the floats.
 """
 
 from __future__ import annotations
@@ -48,7 +48,9 @@ Answer = tuple[MeanStepDone, memoryview]
 
 
 def answer(pool: Pool, command: Message, payload: Received) -> Answer:
-    """Carry out a command. The reply's payload is memory of the `pool`."""
+    """Carry out a command of `learner.protocol.means`. An average sends them in the order of the
+    cases below. The reply's payload is memory of the `pool`.
+    """
     try:
         match command:
             case means.CheckValues():
@@ -92,6 +94,7 @@ def _check(command: means.CheckValues, values: Bytes) -> MeanStepDone:
 
 
 def _mask(command: means.MaskValues, values: Bytes, pool: Pool) -> Answer:
+    """Mask the values, and return one share for each member."""
     members = len(command.group)
     update = _update(command.runs, values, X25519PrivateKey.from_private_bytes(command.secret))
     shares = pool.allocate(members * means.slice_bytes(command.runs, members, is_masked=True))
@@ -101,7 +104,9 @@ def _mask(command: means.MaskValues, values: Bytes, pool: Pool) -> Answer:
 
 
 def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answer:
-    """Average the shares for this member's slice, and return that slice."""
+    """Average the shares for this member's slice, and return that slice. `command.place` is this
+    member's index in the group. If a share is invalid, the reply has its member's index instead.
+    """
     members = len(command.group)
     size = means.slice_bytes(command.runs, members, is_masked=command.is_masked)
     offset = command.place * size
@@ -115,17 +120,17 @@ def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answe
         return MeanStepDone(), result
 
     total_weight = math.fsum(term.weight for term in command.group)
-    # The loop writes no padding, and the pool's memory may hold an earlier mean.
+    # Clear the padding: the loop does not write it, and the pool's memory may hold an earlier mean.
     out[-means.PADDING_BYTES :] = 0
     factors = [term.weight / total_weight for term in command.group]
-    work = np.empty((2, min(PIECE, size)))  # new arrays for each piece would get new pages
+    work = np.empty((2, min(PIECE, size)))  # reused for all pieces, because new memory is slow
     for dtype, piece in _pieces(command.runs, offset, size):
         rows = [_read(share[piece], dtype) for share in shares]
         with np.errstate(invalid="ignore", over="ignore"):
             _write(_weighted_sum(rows, factors, work), out[piece], dtype)
         # A member's NaN or infinity shows in the mean, even with the weight 0. So to save time, the
-        # rows are searched only if the mean is invalid. For two types, the mean can hide a bad
-        # number: an I64 that is too large, and a bfloat16 NaN, which `_write` may round to 0.
+        # rows are searched only if the mean is invalid. Two types are always searched, because the
+        # mean can hide an I64 that is too large, and `_write` may round a bfloat16 NaN to 0.
         if dtype in ("I64", "BF16") or not _is_valid(_read(out[piece], dtype)).all():
             for place, numbers in enumerate(rows):
                 if not _is_valid(numbers).all():
@@ -246,7 +251,9 @@ def _first_invalid(runs: DtypeCounts, data: Bytes, offset: int = 0) -> int | Non
 
 
 def _words(runs: DtypeCounts) -> Words:
-    """Return the layout of the values in a masked sum: the floats first, and then the integers."""
+    """Return the layout of the values in a masked sum. The floats take the place of a model's
+    parameters, and the integers that of its buffers (`exact`).
+    """
     integers = sum(count for dtype, count in runs if dtype not in FLOATS)
     return Words(values=sum(count for _, count in runs), exact=integers)
 

@@ -1,8 +1,8 @@
 """Computes accuracy, loss and the task's other metrics of a model on held-out records.
 
 This takes two calls, because the metrics cost more than a small model's forward pass. `evaluate`
-computes accuracy and loss, and can keep up to KEPT_OUTPUTS outputs. `scored` computes the other
-metrics from these outputs, and compares the model with the constant answer.
+computes accuracy and loss, and can keep the outputs as *predictions*. From these, `scored` computes
+the other metrics, and compares the model with the constant answer.
 
 The model runs in evaluation mode, without gradients. Afterwards each module has its previous mode,
 so a frozen BatchNorm stays frozen.
@@ -36,10 +36,11 @@ from learner.protocol.messages import Scores
 from learner.training.objective import Objective
 
 PORTION = 64  # samples whose losses are computed at a time
-# 32 MiB: the outputs of 4 million samples with 2 classes, or of 8,000 with 1,000 classes.
+# The most output values that are kept, 32 MiB: 4 million samples with 2 classes, or 8,000 with
+# 1,000 classes.
 KEPT_OUTPUTS = 1 << 23
-# Each checkpoint of a survival model has the baseline hazard, so that must be cheap. It is computed
-# from this many input values, but from at least FEW_FOR_BASELINE samples if the data have them.
+# A survival model's baseline hazard is computed for each checkpoint, so it must be cheap. It uses
+# as many samples as fit into this many input values, but at least FEW_FOR_BASELINE if they exist.
 VALUES_FOR_BASELINE = 1 << 23
 FEW_FOR_BASELINE = 2000
 
@@ -53,7 +54,7 @@ class Evaluation:
     samples: int  # the number of evaluated records; 0 if unknown
     figures: dict[str, float] = field(default_factory=dict)  # the other metrics, by name
     predictions: Predictions | None = field(default=None, compare=False, repr=False)
-    scores: Scores | None = None  # set by `scored`
+    scores: Scores | None = None  # from `scored`: the metrics of each half and the constant answer
     counted: int = 0  # for a script without predictions: a lower bound on its evaluated records
 
     @property
@@ -120,8 +121,10 @@ def evaluate(
     objective: Objective = Objective(),  # noqa: B008 (frozen)
     keeps: bool = False,
 ) -> Evaluation:
-    """Evaluate on x float32 [n, …] and targets y [n] or [n, k], n ≥ 1, `batch_size` samples at a
-    time on the model's device. `keeps`: whether the result has `predictions`."""
+    """Evaluate on the inputs x, float32 [n, …], and the targets y, [n] or [n, k], with n ≥ 1.
+
+    The model runs on its own device. If `keeps` is true, the result has `predictions`.
+    """
     if not objective.task.has_own_losses:
         # The task's loss compares records with each other, as the Cox loss does. So it cannot be
         # summed batch by batch, and needs the outputs of all samples at once.
@@ -219,7 +222,7 @@ def scored(
             "choosing": _counts(predicted.only(is_choosing), scoring),
             "reporting": _counts(predicted.only(~is_choosing), scoring),
         },
-        lead=lead(scoring.task, predicted, constant),
+        lead=lead(scoring.task, predicted, constant),  # a z-score of the gain over the constant
         # Equal outputs for all records suggest a dead network. `with_dead_units` inspects the
         # layers.
         dead=float(
@@ -272,7 +275,7 @@ def _counts(predicted: Predictions, scoring: Scoring) -> tuple[int, ...]:
     if predicted.groups is not None:
         groups = torch.unique(predicted.groups, return_inverse=True)[1]
     count = int(groups.max()) + 1 if len(groups) else 0
-    if count and scoring.task.has_events:
+    if count and scoring.task.has_events:  # a record with an event has the stratum 1
         return count, len(torch.unique(groups[scoring.task.strata(predicted.y) > 0]))
     if not count or not scoring.task.has_classes:
         return (count,)
@@ -333,7 +336,7 @@ def predictions(
 
 def baseline_of(model: nn.Module, job: Job, data: Dataset, least: int) -> dict[str, Any]:
     """Compute a survival model's baseline hazard from the training records, for an exported file.
-    Returns {} for other tasks. `least` is the owner's setting share.least_records.
+    Returns {} for other tasks. `least` is the threshold for small cells.
     """
     task = job.data.task
     count = len(data.y_train)

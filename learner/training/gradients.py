@@ -29,8 +29,8 @@ from learner.training.evaluation import Evaluation, KeptOutputs, evaluate
 from learner.training.objective import Objective
 from learner.training.torch_internals import WORDS_OF_STATE, has_hooks, random_state
 
-# Cheap layers that depend only on weights and input: computing many peers at once is faster. Layers
-# with randomness or statistics (dropout, BatchNorm) need `OneModule`.
+# The layers that `ManyPeers` supports: they are cheap, and depend only on their weights and input.
+# Layers with randomness or statistics (dropout, BatchNorm) need `OneModule`.
 # The last three are from gossipd's network for tables. `Bends` expands the input columns into many
 # features. `Beside` holds a linear layer, and appends that layer's activations to its input.
 # `SiteIntercepts` adds a bias that depends on the site.
@@ -40,9 +40,9 @@ PLAIN = (
 )  # fmt: skip
 
 
-# Samples times peers in one forward pass: about 100 MB of activations.
+# The limit for samples × peers in one forward pass of an evaluation: about 100 MB of activations.
 EVALUATED_AT_ONCE = 1 << 17
-# The features of the network `table` in one forward pass, which needs several copies of them.
+# The limit for the features that `Bends` makes in such a pass, which needs several copies of them.
 FEATURES_AT_ONCE = 1 << 22
 
 
@@ -72,8 +72,8 @@ class Computation(Protocol):
     def evaluate(
         self, x: Tensor, inputs: Inputs, labels: Tensor, *, keeps: bool = False
     ) -> list[Evaluation]:
-        """Each peer's accuracy and loss on inputs [m, …] with targets [m] or [m, k], m ≥ 1.
-        `keeps`: with its predictions."""
+        """Each peer's accuracy and loss on inputs [m, …] with targets [m] or [m, k], m ≥ 1. If
+        `keeps` is true, each result also has the predictions."""
 
     def state(self) -> dict[str, Tensor]:
         """Copies of the state that gradients depend on, besides x and the batches."""
@@ -100,9 +100,9 @@ class OneModule:
         computation runs on the model's device. `random` is the first state of the CPU's random
         generator.
 
-        If `secret` is given, each step of a private job draws a new random state from it. A
-        record's dropout mask depends on its position in the batch, and so on the other records.
-        That is private only if the masks are neither known nor repeated.
+        `secret` gives each step of a private job a new, secret random state. That is needed because
+        a record's dropout mask depends on its position in the batch, and so on the other records.
+        The step is private only if the masks are neither known nor repeated.
         """
         self._secret = secret
         self._model = model
@@ -113,7 +113,7 @@ class OneModule:
         self._device = next(model.parameters()).device
         self._random = RandomStates(random, self._device)
         self._trained = {name: p for name, p in model.named_parameters() if p.requires_grad}
-        self._still_layers = still_layers(model)  # they are not trained, and stay in eval mode
+        self._still_layers = still_layers(model)  # they must not update their running statistics
         # For DP-SGD: the function that clips each record's gradient, and sums them up.
         self._clip_and_sum = per_record.of_module
         if per_record.is_sequence(model):
@@ -154,6 +154,7 @@ class OneModule:
         self._train()
 
     def _train(self) -> None:
+        """Switch to training mode, except for the layers whose statistics are frozen."""
         self._model.train()
         for layer in self._still_layers:
             layer.eval()
@@ -169,7 +170,7 @@ class OneModule:
         return [evaluate(self.module(x), inputs, labels, objective=self._objective, keeps=keeps)]
 
     def state(self) -> dict[str, Tensor]:
-        # The module may have tensors that are not in x, and so must be saved separately.
+        # `kept` are the module's buffers that are not in x, and so must be saved separately.
         kept = self._layout.kept(self._model)
         return {**self._random.state(), **{f"kept.{k}": v for k, v in kept.items()}}
 
@@ -270,7 +271,7 @@ class ManyPeers:
         views = self._layout.stacked(weights)  # by name: each tensor of all n models, [n, …]
         beside = None  # a `Beside` whose linear layer comes next in the loop
         # The model's `forward` has the weights of only one peer. So walk through its layers, and
-        # compute each layer with weights for all n peers. A layer without weights may occur twice.
+        # compute each for all n peers. Keep duplicates: a layer without weights may occur twice.
         for name, layer in self._model.named_modules(remove_duplicate=False):
             if isinstance(layer, Beside):
                 beside = layer
@@ -307,7 +308,7 @@ class ManyPeers:
         self, x: Tensor, inputs: Inputs, labels: Tensor, *, keeps: bool = False
     ) -> list[Evaluation]:
         evaluations: list[Evaluation] = []
-        # Inputs that are not one tensor are too large for many peers at once.
+        # Inputs that are no tensor are read from the disk, and too large for many peers at once.
         if not isinstance(inputs, Tensor):
             return [
                 evaluate(
@@ -414,8 +415,8 @@ def flattens_first(model: nn.Module, input_shape: tuple[int, ...]) -> bool:
 
 
 def padded(batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
-    """Batches of different lengths as (indices int64 [n, b], weights float32 [n, b]). A weight is
-    1 / the batch's length, or 0 for padding."""
+    """Pad n batches to the same length b. Return the indices, int64 [n, b], and each sample's
+    weight in the loss, float32 [n, b]: 1 / the batch's length, or 0 for padding."""
     lengths = torch.tensor([batch.shape[0] for batch in batches])[:, None]
     chosen = torch.nn.utils.rnn.pad_sequence(list(batches), batch_first=True)
     return chosen, (torch.arange(chosen.shape[1]) < lengths) / lengths.clamp(min=1)

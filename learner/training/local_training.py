@@ -1,7 +1,7 @@
 """The interfaces through which algorithms and the learner's session use local training.
 
-There are two implementations: the built-in `Trainer`, and `ScriptTrainer`, which lets a script take
-the steps (`learner.script`).
+The built-in `Trainer` and `learner.script`'s `ScriptTrainer` implement `LocalTraining`. The other
+protocols are optional.
 """
 
 from __future__ import annotations
@@ -88,8 +88,7 @@ class Correction:
 class ScalesSteps(Protocol):
     """A trainer whose steps `scaffold` may shorten (`learner.job.damping`)."""
 
-    # How the next steps are shortened. While models are mixed, it has the partners' agreed scaling.
-    scaling: Scaling
+    scaling: Scaling  # for the next steps; during the mixing, the one that the partners agree on
     optimizer_kind: str  # of the last steps: "sgd", "adaptive", or '' if they cannot be shortened
 
 
@@ -98,11 +97,12 @@ class CorrectsGradients(Protocol):
     """A trainer for `learner.algorithms.scaffold`."""
 
     def correction_buffers(self) -> Correction:
-        """Return the tensors that `correct_by` takes without a copy. They are the same each time,
-        zero at first, and only the algorithm changes them."""
+        """Return tensors into which the algorithm can write its correction, so that `correct_by`
+        needs no copy. They are the same in each call, zero at first, and nothing else writes them.
+        """
 
     def correct_by(self, correction: Correction | None) -> None:
-        """Correct the steps of this round; None is zero."""
+        """Apply this correction to the steps of this round; None means no correction."""
 
     def take_mean_gradient(self) -> Tensor | None:
         """After the round's steps, return the mean of their gradients without the correction,
@@ -111,7 +111,9 @@ class CorrectsGradients(Protocol):
 
 
 class LocalTraining(Protocol):
-    """Trains the models `x`, float32 [n, d]; n is 1 for a peer in the network."""
+    """Trains the models `x`. A round calls `begin`, then `run` for the steps, and then `put` with
+    the mixed models. An algorithm that takes its own steps uses `gradients` in place of `run`.
+    """
 
     between_steps: Callable[[], None]  # called between steps, so that other commands can run
     fails_unchanged: bool
@@ -153,26 +155,26 @@ class LocalTraining(Protocol):
 
     @property
     def rate(self) -> float:
-        """In a private job, the probability of a record to be in a step; 0 if only the owner's
-        training script knows it."""
+        """A private job's sampling rate: the probability that a record is in a step's batch. It is
+        0 if a training script has not reported it."""
 
     def use_noise(self, noise: float) -> None:
-        """The noise of a private job's steps, relative to the clipping norm; called before the
-        first one. Raises LearnerError (job) if it would hide Byzantine peers."""
+        """Before a private job's first step, set its noise, relative to the clipping norm. Raises
+        LearnerError (job) if the noise would hide Byzantine peers."""
 
     def begin(self, round: int, *, rests: bool = False) -> None:
         """Start round `round` (from 1), or continue it if it was restored. If it `rests`, it has no
         steps."""
 
     def repeat(self) -> None:
-        """The next `begin` starts the same round from its first step."""
+        """Make the next `begin` start the same round again, from its first step."""
 
     def run(self, steps: int) -> None:
         """Do `steps` optimizer steps. Raises LearnerError."""
 
     def gradients(self, batches: int = 0) -> Tensor:
-        """Return `mean_gradients` plus weight decay, for an algorithm that updates the models
-        itself. 0 `batches` means `round_steps`. The learning rate schedule advances by the batches.
+        """Return `mean_gradients` plus weight decay, and advance the learning rate schedule by
+        `batches`. The default, 0, stands for `round_steps`.
         """
 
     def mean_gradients(self, batches: int) -> Tensor:
@@ -190,11 +192,11 @@ class LocalTraining(Protocol):
         """Forget the optimizer's state, because the models were replaced."""
 
     def discard_steps(self) -> None:
-        """The round's steps were undone. Keep nothing of them that the next steps would repeat, and
-        begin the round again with the batches that follow."""
+        """Begin the round again with new batches, after the caller has undone its steps. Drop all
+        that would carry those steps into the next update, such as the momentum."""
 
     def take_progress(self) -> Progress:
-        """The training losses since the last call."""
+        """Return the steps and losses since the last call."""
 
     def losses_so_far(self) -> Tensor:
         """The mean losses since `take_progress`, float32 [n]. Needs at least one step."""
@@ -203,8 +205,7 @@ class LocalTraining(Protocol):
         """Raises LearnerError (model) if a weight is not finite."""
 
     def state(self, *, copy: bool = True) -> State:
-        """Everything that later steps depend on: a copy, or the tensors themselves, which the next
-        steps change."""
+        """Return all that later steps depend on. Without `copy`, these steps change the result."""
 
     def restore(self, state: State) -> None:
         """The inverse of `state`. Raises LearnerError (checkpoint) for another model's state."""
@@ -213,5 +214,5 @@ class LocalTraining(Protocol):
         """A module with the first peer's weights."""
 
     def evaluate(self, data: Dataset, *, keeps: bool = False) -> list[Evaluation]:
-        """Each peer's model on the held-out samples; empty without any. `keeps`: with its
-        predictions."""
+        """Evaluate each peer's model on the held-out samples; empty without any. If `keeps` is
+        true, each result also has the predictions."""

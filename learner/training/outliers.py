@@ -44,8 +44,8 @@ from gossipd.script.guard.running_statistics import running_statistics
 if TYPE_CHECKING:
     from learner.training.trainer import Trainer
 
-# A guess: more batches than a damaged file fills, and few enough to try again after each real
-# change of the gradients' scale.
+# The most batches that are replaced in one step. A guess: more than a damaged file fills, but few
+# enough to afford whenever the scale of the gradients really changes.
 MAX_REPLACED = 100
 # A model is worse if its loss is higher by this fraction, and by at least MIN_HARM. The second
 # bound lets a rare class be learnt: its batches multiply a converged loss, which is near 0.
@@ -70,7 +70,7 @@ class Rehearsal:
     """What happened in one try of the next steps."""
 
     losses: list[float]  # the loss of each step
-    gradient: float  # the median norm of the gradients
+    gradient: float  # the median norm of the steps' gradients
     statistics: float  # the median norm of the running statistics after a step
     moment: float  # the square root of Adam's largest second moment at the end; 0 for SGD
 
@@ -80,14 +80,14 @@ class BatchGuard:
 
     def __init__(self, trainer: Trainer) -> None:
         self._trainer = trainer
-        self._statistics = running_statistics([trainer.module()])
+        self._statistics = running_statistics([trainer.module()])  # BatchNorm's, in the module
         self._recent: deque[float] = deque(maxlen=RECENT_STEPS)  # norms of gradients
         self._replaced = 0  # the number of batches that were replaced
         self._limited = 0  # the number of batches that were used with a limited effect
-        self._reported = 0  # the sum of both at the last warning
+        self._reported = 0  # the number of accidents at the last warning
 
     def sound_batch(self, draw: Callable[[], Batch]) -> Batch:
-        """Call `draw` until it gives a batch that does no harm."""
+        """Return the next batch that does no harm. Each call of `draw` computes a new batch."""
         before = [buffer.clone() for buffer in self._buffers()]
         for attempt in range(MAX_REPLACED):
             if (batch := self._judge(draw(), draw, before)) is not None:
@@ -137,6 +137,7 @@ class BatchGuard:
             self._recent.append(gradient_norm)
             return batch
 
+        # The gradient or the statistics have jumped. Find out what happens without this batch.
         without_batch = self._rehearse(None, draw, before, limit=JUMP * usual_norm)
         # At the start of training there are no recent norms, so the rehearsal gives the usual one.
         if not self._recent and math.isfinite(without_batch.gradient):
@@ -155,8 +156,8 @@ class BatchGuard:
                 # but scale its gradient down to the usual norm.
                 batch = replace(batch, gradients=batch.gradients * (usual_norm / gradient_norm))
                 is_limited = True
-        # Undo a jump of the statistics, unless the following batches cause it too. They do not if
-        # their norm is below the geometric mean of the norms before and after this batch.
+        # Undo a jump of the statistics if only this batch causes it. That is so if the following
+        # batches leave their norm below the geometric mean of the norms before and after the jump.
         if (
             statistics_jumped
             and without_batch.statistics**2 < statistics_norm * statistics_norm_before
@@ -211,8 +212,8 @@ def _is_worse(losses: list[float], others: list[float], suspected: float) -> boo
     """Return whether most `losses` are clearly above the `others`. A majority is needed, because a
     single batch may have a bad record itself.
 
-    A loss that can be 0 or negative may jump with each reward, as in reinforcement learning. It
-    then counts only if its size is far from `suspected`, the loss of the suspicious batch.
+    If one of the `others` is 0 or negative, as in reinforcement learning, a loss may jump with each
+    reward. A higher loss then counts only if it is far from `suspected`, the suspicious batch's.
     """
     is_loss_positive = min(others) > 0
     worse = sum(

@@ -32,9 +32,10 @@ from learner.model.vector import Layout
 from learner.training.objective import Objective
 from learner.training.torch_internals import has_hooks
 
-# Values of single gradients that are in memory at a time: 512 MB.
+# The most values of per-record gradients that are in memory at a time: 512 MB.
 MAX_VALUES = 1 << 27
 
+# Layers that treat each record by itself. The last two are from gossipd's network for tables.
 BY_RECORD = (
     nn.Sequential, nn.Linear, nn.Conv2d, nn.Flatten, nn.Identity, nn.Dropout, nn.MaxPool2d,
     nn.AvgPool2d, nn.AdaptiveAvgPool2d, nn.GroupNorm, nn.LayerNorm, nn.ReLU, nn.LeakyReLU, nn.Tanh,
@@ -66,7 +67,7 @@ def _trained_layers(model: nn.Module) -> dict[str, nn.Module]:
 
 
 def _has_columns(layer: nn.Module) -> bool:
-    """Whether `_columns` can express this layer's gradient, and all its weights are trained."""
+    """Whether `_columns` supports this layer, and all its weights are trained."""
     if not all(weight.requires_grad for weight in layer.parameters()):
         return False  # a frozen weight gets no noise, so it must not get a gradient either
     if isinstance(layer, nn.Conv2d):
@@ -104,8 +105,8 @@ def of_sequence(
         name: _columns(layers[name], inputs, slope.float())
         for (name, (inputs, _)), slope in zip(seen.items(), slopes, strict=True)
     }
-    # Step 2: the squared norm of each record's gradient, over all layers. `_columns` explains a and
-    # z. With one position, as in most linear layers, the norm follows without the gradient.
+    # Step 2: the squared norm of each record's gradient, over all layers. a is a layer's input and
+    # z its slope, at each position. With only one position, the gradient itself is not needed.
     squares = torch.zeros(len(x), device=x.device)
     record_gradients = {}
     for name, (a, z) in parts.items():
@@ -114,7 +115,7 @@ def of_sequence(
         else:
             record_gradients[name] = torch.bmm(z, a.transpose(1, 2))
             squares += record_gradients[name].square().sum((1, 2))
-        if layers[name].bias is not None:
+        if layers[name].bias is not None:  # its gradient is the slope, summed over the positions
             squares += z.sum(2).square().sum(1)
     # Step 3: add up the records' gradients, each scaled by its factor.
     factors = _clip_factors(squares, clip)
@@ -134,9 +135,10 @@ def of_sequence(
 
 
 def _columns(layer: nn.Module, inputs: Tensor, slope: Tensor) -> tuple[Tensor, Tensor]:
-    """Reshape a layer's inputs to a, float32 [b, i, l], and its slope to z, [b, o, l]. Each
-    record's gradient of the weight, [o, i], is then Σ_l z ⊗ a, where l runs over positions such as
-    pixels.
+    """Return a layer's inputs a, float32 [b, i, l], and its slope z, [b, o, l], with one column for
+    each of the l positions, such as pixels, at which the layer applies its weight.
+
+    A record's gradient of the weight, [o, i], is then Σ_l z ⊗ a.
     """
     inputs = inputs.float()
     if isinstance(layer, nn.Conv2d):
@@ -191,8 +193,8 @@ def of_module(
 def one_by_one(
     model: nn.Module, objective: Objective, x: Tensor, y: Tensor, clip: float
 ) -> tuple[dict[str, Tensor], Tensor]:
-    """As `of_module`, with a pass for each record. Each pass has its own copy of the buffers, in
-    which a layer could keep statistics for the next record."""
+    """As `of_module`, with a pass for each record. Each pass gets its own copy of the buffers, so
+    that no layer can carry one record's statistics over to the next."""
     trained = {name: p for name, p in model.named_parameters() if p.requires_grad}
     sums = {name: torch.zeros_like(weight) for name, weight in trained.items()}
     losses = []
