@@ -24,8 +24,8 @@ MAX_OWN_ADDRESSES = 6  # the rest of MAX_ADDRESSES is for the member's relays
 # A listener on one of these hosts is reached at all addresses of this machine. "*" means both IPv4
 # and IPv6.
 ALL_INTERFACES = ("*", "0.0.0.0", "::")
-# Addresses that are reserved for documentation (RFC 5737, RFC 3849). Packets to them take the
-# default route, so they reveal this machine's source address for the internet.
+# These stand for any host on the internet. They are reserved for documentation (RFC 5737, RFC
+# 3849), so the system chooses the default route for them.
 ANYWHERE = ("192.0.2.1", "2001:db8::1")
 # A peer that does not listen announces this address, because earlier releases require an address
 # from every member. Dialling it fails at once, and sends no packet.
@@ -35,7 +35,8 @@ NOWHERE = "wss://127.0.0.1:0"
 RELAYED = "relay://"
 PUNCHED = "punch://"
 Way = Literal["direct", "punched", "relayed"]
-# RFC 1918, RFC 6598 (providers' own networks), RFC 3927 and RFC 4193, RFC 4291 (link-local).
+# Networks that the internet does not route: private ones (RFC 1918, RFC 4193), providers' own
+# (RFC 6598), and link-local ones (RFC 3927, RFC 4291).
 PRIVATE = tuple(
     ipaddress.ip_network(network)
     for network in (
@@ -132,12 +133,11 @@ def host_of(address: str) -> str:
 
 
 def announced_addresses(listens: str, towards: Iterable[str] = ()) -> tuple[str, ...]:
-    """Return the addresses that other peers should dial to reach a listener at `listens`
-    (`wss://host:port`).
+    """Return the addresses at which other peers reach a listener at `listens` (`wss://host:port`).
 
-    If the listener is on all interfaces, the first addresses are this machine's source addresses
-    towards the IP addresses in `towards`, and towards the internet. The addresses of its other
-    interfaces, such as a VPN's, follow. No packet is sent to find them.
+    A listener on all interfaces has several. First come those from which this machine would send to
+    the IP addresses in `towards`, and to the internet. Those of its other interfaces, such as a
+    VPN's, follow. No packet is sent to find them.
     """
     host, port = split_address(listens)
     if host not in ALL_INTERFACES:
@@ -181,7 +181,7 @@ def _source(host: str) -> str:
     with suppress(OSError, ValueError):
         family = socket.AF_INET6 if ipaddress.ip_address(host).version == 6 else socket.AF_INET
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((host, 9))  # connecting a UDP socket only chooses the route
+            probe.connect((host, 9))  # any port will do: for UDP, this only chooses the route
             # An IPv6 address may end in "%" and an interface, which is of no use to other peers.
             return str(probe.getsockname()[0]).partition("%")[0]
     return ""

@@ -65,7 +65,9 @@ class Detector:
         signer: Signer | None = None,
         is_linked: Callable[[str], bool] = lambda peer: False,
     ) -> None:
-        """`is_linked(peer)` tells whether there is a live link to a member."""
+        """`known` has the member table, the rings (`graph`), and the news to flood (`outbox`).
+        `is_linked(peer)` tells whether there is a live link to a member.
+        """
         self._signer: Signer = signer or NoSigner(known.table.my_id)
         self._known = known
         self._table = known.table
@@ -112,7 +114,7 @@ class Detector:
         """If this peer misses all members, its own accusations are enough: count them again."""
         if self.missed.is_alone:
             own_accusations = self.missed.accusations
-            self._keep(own_accusations, now, from_table=False)
+            self._keep(own_accusations, now, from_table=False)  # `beat` may have forgotten them
             self._to_judge.update(accusation.subject for accusation in own_accusations)
 
     def is_news(self, accusation: Accusation, *, from_table: bool = False) -> bool:
@@ -134,8 +136,8 @@ class Detector:
     def is_refusing(self, peer: str) -> bool:
         """Whether an observer has accused a member of a refused dial.
 
-        A refusal means little to a peer that has never reached the member's address. But that
-        observer had reached it, so such peers may now count their refused dials too.
+        A peer that has never reached the member cannot tell a crash from a wrong address. This
+        observer had reached it, so such a peer may now count its own refused dials too.
         """
         return any(map(self._is_refusal, self._against.get(peer, {}).values()))
 
@@ -190,7 +192,9 @@ class Detector:
         return accused
 
     def take_unheard(self) -> list[Fate]:
-        """The suspicions to send again to linked members that have not refuted them."""
+        """Return the suspicions that linked members have not refuted, to send them again. A fate
+        that they could not verify is left out.
+        """
         fates = [self._table.fate(peer) for peer in self._unrefuted]
         self._unrefuted = []
         return [fate for fate in fates if fate is not None and fate.can_be_told]
@@ -202,14 +206,14 @@ class Detector:
         this peer's accusations against other members.
         """
         me = self._table.my_id
-        fate = self.disputes.found(peer, now)
+        fate = self.disputes.found(peer, now)  # None unless the member has a fate to refute
         self.missed.discard(peer)
         self._against.get(peer, {}).pop(me, None)
         fates = (fate,) if fate is not None and fate.can_be_told else ()
-        # This peer observes the member although they are not ring neighbours, so it misses all
-        # members between them (A and D in the module's example).
+        # If this peer observes a member that is no ring neighbour (`watched`), it misses all
+        # members between them, like A and D in the example. That member may miss them too, so it
+        # gets the accusations against all missed members.
         if peer in self.missed.observed and peer not in self._known.graph.watched:
-            # The member may miss the same members, so send it all these accusations.
             return fates, tuple(self.missed.accusations)
         return fates, tuple(
             by_author[me] for by_author in self._against.values() if me in by_author
@@ -301,6 +305,7 @@ class Detector:
         self.missed.beat(now)
         self._judge_alone(now)
         self.health.beat()
+        # If this peer had to refute a suspicion, it may be slow itself.
         if self._known.take_doubted():
             self.health.doubted()
 
@@ -331,7 +336,8 @@ class Detector:
             return
         for entry, state, before in changes:
             peer = entry.peer_id
-            # A member that joins, dies or returns changes who observes its ring neighbours.
+            # A member that joins, dies or returns changes who observes its ring neighbours. A
+            # suspicion does not, because a suspect is still live.
             if State.SUSPECT not in (state, before):
                 self._mark_around(peer)
             accusations = self._against.get(peer)
@@ -408,10 +414,10 @@ class Detector:
             for author, accusation in self._against[subject].items()
             if author in observers and self._table.is_live(author)
         )
-        # An observer that has failed too cannot report, so the majority is taken without it. It
-        # seems to have failed if it is accused itself, and has not accused the subject. For this,
-        # ignore accusations by the subject's accusers, except this peer's own. Otherwise two
-        # Byzantine observers could accuse all the remaining ones, and so become the majority.
+        # A failed observer cannot report, so take the majority of the working ones. An observer
+        # works if it has accused the subject, or if it is not accused itself. Accusations against
+        # it by `other_accusers` are ignored. Otherwise two Byzantine observers could accuse the
+        # subject and all its remaining observers, and so become the majority.
         other_accusers = counted.keys() - {self._table.my_id}
         working_count = sum(
             observer in counted or self._against.get(observer, {}).keys() <= other_accusers

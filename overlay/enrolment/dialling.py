@@ -63,6 +63,7 @@ LIMIT_S = 10.0
 # The timeout for a member that passes a request on to an issuer. It is short, because the new peer
 # waits meanwhile.
 PASS_ON_S = 2.0
+# Added to the error if the ticket has only private addresses, and none accepts a connection.
 HOME_ADVICE = (
     "This ticket names only addresses in the network of whoever made it; elsewhere, you need one of"
     " a peer that others can reach"
@@ -78,8 +79,8 @@ async def with_member(
     `talk` gets the websocket, the authority's certificate (DER), and the cancel scope that limits
     its time.
     """
-    reasons: list[str] = []
-    denied: Denied | None = None
+    reasons: list[str] = []  # for each address, why it has failed
+    denied: Denied | None = None  # raised only at the end, because another address may succeed
     has_connected = False  # whether some address has accepted a connection, but failed later
     is_issuer_away = False
     send, answers = trio.open_memory_channel[tuple[str, bytes | Exception]](math.inf)
@@ -130,7 +131,9 @@ async def _fetch_authority(
     network: str,
     send: trio.MemorySendChannel[tuple[str, bytes | Exception]],
 ) -> None:
-    """Put the authority's certificate into `send` if it is that of `network`, or else the error."""
+    """Make the first connection to `address`. Put the authority's certificate into `send` if it
+    matches the network id `network`, or else the error.
+    """
     try:
         with trio.fail_after(LIMIT_S):
             server = await connect(tcp, address, tls.anonymous_context(None))
@@ -196,7 +199,7 @@ async def _ask_to_forward(member: PeerStream, address: str) -> trio.abc.Stream:
     async with open_enrolment(member, address) as (socket, _):
         await socket.send(ENROL.encode(Forward()))
         answer = ENROL.decode(await socket.receive())
-        # No refusal is final here, because this member has not seen the ticket.
+        # This member has not seen the ticket, so raise only errors after which the next is tried.
         if isinstance(answer, Refused):
             if answer.kind == "away":
                 raise Denied("away", AWAY)
@@ -204,7 +207,7 @@ async def _ask_to_forward(member: PeerStream, address: str) -> trio.abc.Stream:
         if not isinstance(answer, Forwarded):
             raise HandshakeFailed("gave a wrong answer")
         stream = await tls.leave_tls(socket)
-        socket.keep_open()
+        socket.keep_open()  # the stream must outlive this block
         return stream
 
 
@@ -225,7 +228,9 @@ async def open_enrolment(
 
 
 def description(error: BaseException) -> str:
+    """Return an error's text for the user. Trio's timeout has none."""
     return "no answer in time" if isinstance(error, trio.TooSlowError) else str(error)
 
 
+# The errors of a connection that has failed, as opposed to a member's refusal (`Denied`).
 FAILURES = (OSError, ValueError, DialRefused, HandshakeFailed, ConnectionLost, trio.TooSlowError)

@@ -17,9 +17,10 @@ MAX_ENROL_BYTES = 16 * 1024
 JOB_CHUNK_BYTES = MAX_ENROL_BYTES - 64
 # The size limit for a job with its columns and its code. It is the largest job that a peer reads.
 MAX_PREVIEW_BYTES = 1 << 23
-MAX_OTHERS = 20  # names of other jobs in one message
+MAX_OTHERS = 20  # the most names in `Shown.others`
 MAX_NAME = 128  # characters of a job's name
 Name = Annotated[str, msgspec.Meta(max_length=MAX_NAME)]
+# The reason in a refusal of the kind "away".
 AWAY = "an issuer is not online, and no other member knows this ticket"
 
 
@@ -56,7 +57,9 @@ class Authority(Packed, frozen=True, tag="authority"):
 
 
 class Apply(Packed, frozen=True, tag="apply"):
-    """A ticket's secret, and a certificate signing request (DER)."""
+    """A ticket's holder applies for a certificate, with the ticket's secret and a certificate
+    signing request (DER). The answer is `Granted` or `Refused`.
+    """
 
     secret: bytes
     request: bytes
@@ -66,7 +69,7 @@ class Apply(Packed, frozen=True, tag="apply"):
             raise ValueError(f"a secret has {SECRET_BYTES} bytes")
 
     def __repr__(self) -> str:
-        return "Apply(…)"
+        return "Apply(…)"  # keeps the secret out of logs
 
 
 class Renew(Packed, frozen=True, tag="renew"):
@@ -120,7 +123,7 @@ class Ask(Packed, frozen=True, tag="ask"):
 
 
 class Accepted(Packed, frozen=True, tag="accepted"):
-    """The ticket is valid. `Shown` or `Refused` follows, which may take a while."""
+    """Answers `Ask`: the ticket is valid. `Shown` or `Refused` follows, which may take a while."""
 
 
 class Shown(Packed, frozen=True, tag="shown"):

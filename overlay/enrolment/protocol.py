@@ -5,8 +5,8 @@ The protocol uses a websocket with its own request path. The new peer verifies t
 new peer's certificate.
 
 Rules kept here:
-- a member that cannot grant a request passes it on to the issuers, but only if the client has no
-  certificate. A client with one is itself a member that passes the request on;
+- a member that cannot grant a request passes it on to the issuers, but only once: a request from a
+  client with a certificate has been passed on already;
 - a peer without a certificate can apply for one, ask to see the job (`preview`), or ask for a
   connection to an issuer (`overlay.links.forwarding`). A member can renew its certificate, for the
   same key or for a new key;
@@ -88,8 +88,9 @@ class Registrar(Protocol):
         """
 
     async def show_job(self, asked: Ask, accept: Accept, *, passes_on: bool) -> Preview:
-        """Return the job for a ticket's holder. If `passes_on` is true and this member did not make
-        the ticket, it asks the issuers. Raises Denied.
+        """Return the job for a ticket's holder, and call `accept` once the ticket is known to be
+        valid. If `passes_on` is true and this member did not make the ticket, it asks the issuers.
+        Raises Denied.
         """
 
     async def renew(
@@ -117,7 +118,7 @@ async def serve_enrolment(
     forward.
     """
     await socket.send(ENROL.encode(Authority(registrar.authority)))
-    with trio.move_on_after(TRANSFER_S):
+    with trio.move_on_after(TRANSFER_S):  # still holds after `handshake_done`
         try:
             message = ENROL.decode(await socket.receive())
             if isinstance(message, Forward) and forward is not None:
@@ -145,7 +146,8 @@ async def _grant(message: object, registrar: Registrar, client: PeerStream) -> C
                 try:
                     return await registrar.admit(message.secret, read_request(message.request))
                 except Denied as error:
-                    # An issuer may know the ticket, or may have the role that this member lacks.
+                    # Pass on only a new peer's request, and only if an issuer may know the ticket
+                    # or have the role that this member lacks.
                     if client.certificate or error.kind not in ("unknown", "role"):
                         raise
                 return await registrar.ask_issuers(message)

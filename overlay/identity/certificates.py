@@ -11,8 +11,7 @@ Rules kept here:
   organizational unit. The id is always computed from the key, and never read from the name. The
   certificate may name the member's site as its organization;
 - a relay-only member has the role member and the title `relay` (OID 2.5.4.12 in its subject).
-  Releases before protocol version 20 ignore the title, whereas they would take a new role for a
-  forgery;
+  It has no role of its own, because releases before protocol version 20 would reject that;
 - the certificates of a chain are DER, and the authority's certificate is not among them;
 - a certificate expires no later than its issuer's certificate. Its validity begins `BACKDATED`
   before it was made, because the issuer's clock may be ahead of other peers' clocks.
@@ -47,8 +46,7 @@ LIFETIME_S = 90 * 86400.0  # the default validity of a member's certificate
 AUTHORITY_YEARS = 20
 AUTHORITY_PATH_LENGTH = 1
 BACKDATED = datetime.timedelta(days=7)
-# A member's certificate has about 400 bytes, and a chain two of them.
-MAX_CERTIFICATE_BYTES = 2048
+MAX_CERTIFICATE_BYTES = 2048  # a member's certificate has about 400
 MAX_SITE = 64  # characters (RFC 5280, ub-organization-name)
 # The DER bytes that identify two attributes (their OIDs): "organization" and "title".
 ORGANIZATION = bytes.fromhex("060355040a")
@@ -77,11 +75,11 @@ class Certified:
     expires_at: float
     issuers: tuple[str, ...]  # the ids of the members that certified it; empty if the authority did
     site: str = ""  # the institution for which its issuer has certified it
-    is_relay: bool = False  # whether the member only passes on connections
+    is_relay: bool = False  # whether the member is relay-only
 
 
 def found_authority(key: Ed25519PrivateKey) -> bytes:
-    """Create the self-signed certificate of a new network's authority, as DER."""
+    """Found a network: create the self-signed certificate of its authority, as DER."""
     name = _name(key_id(key), "authority")
     now = datetime.datetime.now(datetime.UTC)
     end = now + datetime.timedelta(days=365 * AUTHORITY_YEARS)
@@ -142,8 +140,8 @@ def read_chain(chain: Chain) -> Certified:
 def site_of(chain: Chain) -> str:
     """Return the site in a chain that was verified before, or ''.
 
-    Most certificates have no site, which a search for the OID shows without parsing. That matters,
-    because a network may have more members than the cache of `read_chain` holds.
+    Most certificates have no site, so search their bytes for the OID before parsing them. The cache
+    of `read_chain` is not enough, because a network may have more members than it holds.
     """
     return read_chain(chain).site if chain and ORGANIZATION in chain[0] else ""
 
@@ -230,6 +228,7 @@ def _verified(chain: Chain, authority: bytes) -> Certified:
 
 
 def _contents_or_malformed(parsed: tuple[x509.Certificate, ...]) -> Certified:
+    """Like `_contents_of`, but turn the library's errors into BadCertificate."""
     try:
         return _contents_of(parsed)
     except BadCertificate:

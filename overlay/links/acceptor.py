@@ -64,6 +64,7 @@ class Acceptor:
         self._links = links
         self._registrar = registrar
         self._admission = Admission(AdmissionSettings())
+        # Connects a ticket's holder to an issuer.
         self._forwarder = Forwarder(links.ways_to_issuers, links.network.open_stream)
 
     async def accept(self, stream: trio.abc.Stream, way: Way = "direct") -> None:
@@ -71,9 +72,10 @@ class Acceptor:
         through a relay.
         """
         if self._admission.is_too_fast(remote_host(stream), trio.current_time()):
-            await trio.aclose_forcefully(stream)
+            await trio.aclose_forcefully(stream)  # this host connects too often
             return
         scope = trio.CancelScope(deadline=trio.current_time() + HANDSHAKE_S)
+        # Take a slot. If the slots run out, `_admission` may cancel this connection.
         pending = self._admission.add(remote_host(stream), scope.cancel)
         try:
             with scope:
@@ -135,6 +137,7 @@ class Acceptor:
                 await self._accept_data(socket, hello, connected.peer_id, handshake_done)
 
     def _allowed_paths(self, connected: PeerStream) -> tuple[str, ...]:
+        # A link needs a certificate, unless the network has plain links.
         may_link = connected.peer_id or not self._links.transport.secured
         paths: tuple[str, ...] = (CONTROL_PATH, DATA_PATH) if may_link else ()
         if connected.peer_id:
@@ -160,8 +163,8 @@ class Acceptor:
         peer = hello.record.peer_id
         refuse = self._check_hello(hello, verified_id)
         if refuse is not None:
-            # Neither peer has a network yet, so the two compare their ids to decide which of them
-            # founds one.
+            # "homeless" means that neither peer has a network yet. The caller's `candidacy` has the
+            # lowest id that it knows, by which such peers decide who founds one.
             if refuse.kind == "homeless" and hello.candidacy is not None:
                 # The address is '' because this peer has not dialled.
                 links.step(MetHomeless(hello.candidacy, ""))
@@ -181,10 +184,12 @@ class Acceptor:
         peer = hello.record.peer_id
         if refuse := version_refusal(hello, links.machine.table.me):
             oldest_version = hello.oldest or hello.version
+            # Tell the owner that the two peers have no protocol version in common.
             links.speaks_otherwise(
                 verified_id or peer, hello.record.name, oldest_version, hello.version
             )
             return refuse
+        # The member entry in the hello must be the caller's own, with a valid certificate.
         if refuse := check_author(hello.record, verified_id, links.signer):
             return refuse
         if wait_s := links.penalty_s(peer):

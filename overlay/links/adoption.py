@@ -1,8 +1,7 @@
 """Makes a new relay a member of a network, which is called *adoption*.
 
-Other peers join by dialling a member with a ticket. A relay cannot do that, because it may be
-unable to dial any member. So an issuer dials the relay and brings it a certificate. Since protocol
-version 20:
+Other peers join by dialling a member with a ticket, but a relay may be unable to dial any member.
+So an issuer dials the relay, and brings it a certificate (since protocol version 20):
 
 1. The relay makes a key, and shows a `RelayCode` to its operator. The code is encoded like a ticket
    (`overlay.enrolment.tickets`), with PREFIX. The relay serves TLS 1.3 with a certificate from its
@@ -125,13 +124,14 @@ async def adopt(tcp: Tcp, code: RelayCode, offer: Callable[[Ed25519PublicKey], A
     """Adopt the relay with this code, and return the address at which it answers. Raises Denied or
     Unreachable.
 
-    `offer` builds the message for the relay's public key. Nothing is sent if any network has
-    adopted the relay before.
+    `offer` builds the message for the relay's public key. If any network has adopted the relay
+    before, nothing is sent, and the address is returned all the same.
     """
     reasons = []
     for address in code.addresses:
         try:
             with trio.fail_after(LIMIT_S):
+                # The context has no authority, so only the code's id verifies the relay.
                 server = await connect(tcp, address, anonymous_context(None))
                 async with server.stream:
                     if server.peer_id != code.relay:

@@ -50,9 +50,9 @@ from overlay.wire.messages import (
 
 log = logging.getLogger("gossipd.overlay")
 
-# Peers before protocol version 12 refuse a hello with new fields, and hang up without an answer.
-# So after a hang-up, the next hello is encoded in this old version. Such a peer then answers with
-# the version that it speaks.
+# Peers before protocol version 12 hang up without an answer if a hello has new fields. So after a
+# hang-up, the next hello is encoded in this old version, which such a peer can answer with the
+# version that it speaks.
 FIRST_VERSION = 5
 # The most targets whose last failure is kept. Beyond that, the oldest is forgotten.
 MAX_FAILURES = 256
@@ -122,7 +122,7 @@ class Connector:
         """
         outcomes: set[DialOutcome] = set()
         reason = "has no address"
-        crossed = False
+        crossed = False  # whether the two peers have dialled each other at the same time
         errors: list[Exception] = []
         for address in self._links.machine.reach.routes(dial):
             try:
@@ -137,7 +137,6 @@ class Connector:
                 errors = [error]
                 outcomes = {"declined"}
                 reason = str(error)
-                # "duplicate" means that the two peers have dialled each other at the same time.
                 crossed = error.answer.kind == "duplicate"
                 self._handle_refusal(error.answer, dial.target)
                 break
@@ -160,7 +159,9 @@ class Connector:
         self._finish_join(dial.target, JoinFailed(outcome, reason))
 
     def _keep_failure(self, target: str, errors: list[Exception]) -> None:
-        """Remember the errors of a dial. Silence comes last, because it tells the least."""
+        """Remember a dial's errors for the user. Refused and unanswered connections come last,
+        because they tell the least.
+        """
         self.failures.pop(target, None)
         if not errors:
             return
@@ -251,7 +252,7 @@ class Connector:
             raise HandshakeFailed("the other peer uses this peer's id")
         # Another link may have given this peer a network in the meantime.
         adopting = adopting and links.may_adopt()
-        # The dialling peer may reject the link too.
+        # This peer may reject the link too, for example if the other's certificate has expired.
         refuse = check_author(answer.record, verified_id, links.signer)
         refuse = refuse or objection(answer, machine, adopting=adopting, now=trio.current_time())
         if refuse is not None:
@@ -284,8 +285,8 @@ class Connector:
         return Declined(refuse)
 
     def _handle_refusal(self, refuse: Refuse, target: str) -> None:
-        """Use what a refusal carries: the other peer's candidacy for founding a network, or proof
-        that this peer was revoked.
+        """Use what a refusal may carry. If neither peer has a network yet, its `candidacy` says who
+        should found one. Its `revocation` may prove that this peer was revoked.
         """
         links = self._links
         if refuse.candidacy is not None:

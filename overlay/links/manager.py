@@ -112,6 +112,7 @@ class LiveLinks:
         self.instance = secrets.token_bytes(16)  # changes when this process restarts
         self.adopting = 0  # handshakes in progress in which this peer may change its network
         self.meter = Meter()  # counts the bytes of all links
+        # Joins other members' connections, and answers the rings of other relays.
         self.relay = Relay(self.network, self.by_peer, self._may_call, resources)
         self.data = DataLinks(self, listener.provide, profile.dial_timeout_s, resources)
         self._listener = listener
@@ -122,9 +123,10 @@ class LiveLinks:
         self._issuers: tuple[int, list[str]] = (-1, [])
 
     def _addresses(self, peer: str, only_reached: bool) -> tuple[str, ...]:
-        """Return the addresses at which to dial a member. If this peer has dialled its current link
-        directly, only that address is returned. With `only_reached`, the result is empty for a
-        member that this peer has never reached.
+        """Return a member's direct addresses, for `network`.
+
+        If this peer has dialled the current link directly, return only that address. With
+        `only_reached`, return none for a member that this peer has never dialled with success.
         """
         link = self.by_peer.get(peer)
         entry = self.machine.table.live_entry(peer)
@@ -141,7 +143,9 @@ class LiveLinks:
         return await self.relay.ring(peer)
 
     def ways_to(self, peer: str) -> list[str]:
-        """Return the addresses for a further connection to a member, the best first."""
+        """Return the direct and relayed addresses for a further connection to a member, the best
+        first.
+        """
         entry = self.machine.table.get(peer)
         if entry is None:
             return []
@@ -150,8 +154,8 @@ class LiveLinks:
         if link is not None and link.address:
             ways.append(link.address)
         elif link is not None and link.way == "direct" and self.transport.secured:
-            # The neighbour has dialled this peer, so it can be asked over the link to dial again.
-            # An address with this peer itself as the relay stands for that (`_ring`).
+            # The neighbour has dialled this peer, so this peer can ring it. An address with this
+            # peer itself as the relay makes `network` do that (`_ring`).
             ways.append(relayed_address(self.machine.table.my_id, peer))
         ways += self.machine.reach.ways_to(peer, entry.addresses)
         # NOWHERE is the address of a member that accepts no connections.
@@ -243,7 +247,7 @@ class LiveLinks:
             version,
             is_relay(entry.chain),
         )
-        orderly = False
+        orderly = False  # whether the other peer has closed the link on purpose
         if (older := self.remove(peer)) is not None:
             older.scope.cancel()
         self.by_peer[peer] = link
@@ -261,7 +265,7 @@ class LiveLinks:
                     nursery.start_soon(_send_clock, link)
                     if self._needs_data_link(link, entry):
                         link.data_wanted.set()
-                    if address:
+                    if address:  # the peer that has dialled the link also dials its data link
                         nursery.start_soon(self.data.keep_open, link, address)
                     orderly = await self._read(link)
                     nursery.cancel_scope.cancel()
@@ -289,7 +293,9 @@ class LiveLinks:
         return entry.learner or me.learner
 
     async def watch_certificates(self) -> None:
-        """Forever end the links of expired members, and forget expired revocations."""
+        """Regularly end the links whose certificates have expired, and forget expired revocations.
+        Never returns.
+        """
         while True:
             await trio.sleep(CERTIFICATES_S)
             self.machine.expire(time.time())
@@ -329,6 +335,7 @@ class LiveLinks:
             raise WireError(exceeded)
         match message:
             case Ring():
+                # A ring that asks for hole punching has a further limit.
                 is_over_limit = message.punched and link.rates.count(PUNCH, 1, now)
                 if not is_over_limit:
                     self.relay.on_ring(link.peer, message)
@@ -337,6 +344,7 @@ class LiveLinks:
                 if not link.is_relay:
                     self._listener.note(link.peer, message.body)
             case Clock():
+                # The neighbour's time of day, which shows whether one of the two clocks is wrong.
                 link.clock = read_clock(message.unix_s, wall_s=time.time(), monotonic_s=now)
             case _:
                 # A message about membership. Keep only the parts that can be verified.
