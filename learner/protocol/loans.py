@@ -169,7 +169,9 @@ class Loans:
         if route == FIRST_LENT:
             if len(self._mapped) == MAX_MAPPED:
                 raise ValueError(f"more than {MAX_MAPPED} segments are lent")
-            self._mapped[number] = Segment(mmap.mmap(next(descriptors), 0), None, number)
+            self._mapped[number] = Segment(
+                mmap.mmap(next(descriptors), 0), descriptor=None, number=number
+            )
         # For FIRST_LENT and LENT: `lease` calls back when the last view is gone. The callback must
         # not capture `self`, which would keep all other segments alive.
         returned = self._returned

@@ -61,17 +61,17 @@ class Pool:
 
     def __init__(self) -> None:
         self._free: list[Segment] = []  # the most recently used segment is last
-        self._users = 0  # the number of `opened` blocks that have not ended
+        self._open_blocks = 0  # the number of `opened` blocks that have not ended
 
     @contextmanager
     def opened(self) -> Iterator[None]:
         """Keep unused segments for reuse. They are closed when the last `opened` block ends."""
-        self._users += 1
+        self._open_blocks += 1
         try:
             yield
         finally:
-            self._users -= 1
-            while self._free and not self._users:
+            self._open_blocks -= 1
+            while self._free and not self._open_blocks:
                 _close(self._free.pop())
 
     def allocate(self, size_bytes: int) -> memoryview:
@@ -94,7 +94,7 @@ class Pool:
         return memory
 
     def _take_back(self, segment: Segment) -> None:
-        if self._users:
+        if self._open_blocks:
             self._free.append(segment)
         else:
             _close(segment)

@@ -119,7 +119,7 @@ class ScriptTrainer:
         self._checked_norm: float | None = None
         self._drops_momentum = False  # whether the next turn must clear the optimizer's momentum
         self._drawn = 0
-        self._progress = Progress(None, 0)  # the losses and steps that are not reported yet
+        self._progress = Progress(losses=None, steps=0)  # what is not reported yet
         # The last turn, if `x` has its result and has not been mixed since. Checkpoints include it.
         self._unmixed: UnmixedTurn | None = None
         self._is_working = False
@@ -302,7 +302,7 @@ class ScriptTrainer:
         if not self.model.has_weights:
             raise LearnerError("script", NO_SCRIPT)
         if self._script.has_ended:
-            self._let_others_train()  # a new script may attach meanwhile
+            self._wait_one_turn()  # a new script may attach meanwhile
         if self._rests or self._script.has_ended:
             return
         # The privacy noise was chosen for one sampling rate, and is not valid for another rate.
@@ -482,7 +482,7 @@ class ScriptTrainer:
         scaling = Scaling() if self.clock is None else self.clock.end_turn(done)
         parameters = self.x[:, : self.layout.trained]
         start = None if scaling.stretch == 1 else parameters.clone()
-        self.mark_joint(False)
+        self.mark_joint(is_joint=False)
         # The change is multiplied by `stretch` below. With `carry` and `counts`, the script scales
         # its momentum to match.
         self._server.send("write", carry=scaling.carry, counts=scaling.counts)
@@ -525,7 +525,7 @@ class ScriptTrainer:
         if count == INCOMPLETE_ROUNDS:
             self._script.warnings.append(NO_PARTNER_GRADIENT)
 
-    def _let_others_train(self) -> None:
+    def _wait_one_turn(self) -> None:
         """In an async job, wait for as long as the last turn took. An async peer does not wait for
         its neighbours, so after its script has ended, it would use up all rounds at once."""
         if self._job.training.mode != "async":
@@ -591,14 +591,14 @@ class ScriptTrainer:
         """Undo this round's steps in the script: it loads `x`, and drops their momentum."""
         self._script.reload_model()
         self._drops_momentum = True
-        self._progress = Progress(None, 0)
+        self._progress = Progress(losses=None, steps=0)
         self._requested_steps = 0
         self._finished_steps = 0
 
     def take_progress(self) -> Progress:
         """The loss and the metrics that the script reported in its last turn."""
         progress = self._progress
-        self._progress = Progress(None, 0)
+        self._progress = Progress(losses=None, steps=0)
         return replace(progress, ended=self._script.has_ended)
 
     def losses_so_far(self) -> Tensor:

@@ -387,7 +387,7 @@ class Session:
     def meet(self, command: messages.Meet, payload: Received) -> Answer:
         """Apply an exchange with one neighbour that took several rounds."""
         if is_applied := self._exchange.apply_late(command, payload):
-            self._mark_joint(True)
+            self._mark_joint(is_joint=True)
         return messages.Met(rejected=not is_applied), NO_PAYLOAD
 
     def finish(self, command: messages.Finish, payload: Received) -> Answer:
@@ -419,7 +419,7 @@ class Session:
     def bootstrap(self, command: messages.Bootstrap, payload: Received) -> Answer:
         """Start from the average of other peers' models, as a peer does that joins or is behind."""
         bootstrapped = self._joining.bootstrap(command, payload)
-        self._mark_joint(True)
+        self._mark_joint(is_joint=True)
         return bootstrapped, NO_PAYLOAD
 
     def _mark_joint(self, is_joint: bool) -> None:
@@ -450,7 +450,7 @@ class Session:
             evaluation = model.evaluate_if_changed() if command.if_changed else model.evaluate()
         seconds = time.perf_counter() - started
         samples = len(self._data.y_test)
-        if evaluation is None:
+        if evaluation is None:  # reply without an accuracy and a loss
             return messages.Evaluated(self.round, None, None, samples, seconds), NO_PAYLOAD
         reply = messages.Evaluated(
             self.round,

@@ -170,13 +170,13 @@ class ModelFiles:
                 continue
             if continues_training:
                 self._restore(saved)
-                self._drop_foreign_memory(saved)
+                self._drop_scaffold_memory(saved)
             else:
                 self._take_weights(saved)
             return Path(folder).name
         return ""
 
-    def _drop_foreign_memory(self, saved: checkpoint.Checkpoint) -> None:
+    def _drop_scaffold_memory(self, saved: checkpoint.Checkpoint) -> None:
         """Clear the algorithm's state if a script's job has changed from SCAFFOLD to another."""
         job = self._model.job
         if not job.trains_script or job.algorithm.name == SCAFFOLD:

@@ -199,7 +199,7 @@ class SumExchange:
                     return sums.SharesAdded(), self._add_shares(round, update, payload)
                 case sums.OpenSum():
                     reply_type = sums.SumOpened
-                    slices = self._with_own(round.slice, round, update, payload)
+                    slices = self._in_group_order(round.slice, round, update, payload)
                     masked_sum.check_slices(slices, self._words)
                     round.slices = slices
                     return sums.SumOpened(), NO_PAYLOAD
@@ -287,7 +287,7 @@ class SumExchange:
         """Answer AddShares: add the other members' shares in `payload` to this peer's share, and
         return this peer's slice. Raises SumFailed.
         """
-        shares = self._with_own(round.share, round, update, payload)
+        shares = self._in_group_order(round.share, round, update, payload)
         slice_buffer = self._pool.allocate(self._words.slice_bytes(len(shares)))
         own_index = update.place_in(round.group)
         out = np.frombuffer(slice_buffer, np.uint8)
@@ -295,7 +295,7 @@ class SumExchange:
         round.slice = masked_sum.add_shares(shares, own_index, self._words, out)
         return slice_buffer
 
-    def _with_own(
+    def _in_group_order(
         self, own: Bytes | None, round: _Round, update: Update, payload: Received
     ) -> list[Bytes]:
         """Return the shares, or the slices, of all members in the group's order.

@@ -70,8 +70,10 @@ def mean_of(evaluations: Iterable[Evaluation]) -> Evaluation:
     for evaluation in evaluations:
         for name, value in evaluation.metrics.items():
             values.setdefault(name, []).append(value)
-    means = {name: statistics.fmean(of_each) for name, of_each in values.items()}
-    return Evaluation(means.pop("accuracy", None), means.pop("loss", None), 0, means)
+    means = {name: statistics.fmean(metric_values) for name, metric_values in values.items()}
+    return Evaluation(
+        means.pop("accuracy", None), means.pop("loss", None), samples=0, figures=means
+    )
 
 
 def kept_samples(count: int, width: int) -> Tensor | None:
@@ -132,7 +134,9 @@ def evaluate(
         mean = float(objective.losses(all_predictions.outputs, all_predictions.y).double().mean())
         chosen = kept_samples(len(y), all_predictions.width)
         all_predictions = all_predictions if chosen is None else all_predictions.only(chosen)
-        return Evaluation(None, mean, len(y), predictions=all_predictions if keeps else None)
+        return Evaluation(
+            accuracy=None, loss=mean, samples=len(y), predictions=all_predictions if keeps else None
+        )
     batch_size = portion_size(x, batch_size)
     correct_count = 0.0
     loss = 0.0

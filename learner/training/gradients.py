@@ -320,7 +320,7 @@ class ManyPeers:
         # samples at a time.
         for models in torch.split(x.to(self._device), max(1, EVALUATED_AT_ONCE // len(labels))):
             with torch.no_grad(), self._objective.computing(self._device):
-                portions = torch.split(inputs, self._portion(len(models)) or len(inputs))
+                portions = torch.split(inputs, self._samples_at_once(len(models)) or len(inputs))
                 moved = (portion.to(self._device) for portion in portions)
                 portion_outputs = [
                     self._outputs(models, portion.expand(len(models), *portion.shape))
@@ -346,7 +346,7 @@ class ManyPeers:
                 evaluations.append(Evaluation(accuracy, loss, len(labels), predictions=predictions))
         return evaluations
 
-    def _portion(self, peers: int) -> int:
+    def _samples_at_once(self, peers: int) -> int:
         """Return how many samples `peers` peers may evaluate at a time; 0 means all samples."""
         first = next(self._model.children(), None)
         if not isinstance(first, Bends):

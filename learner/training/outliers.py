@@ -138,7 +138,9 @@ class BatchGuard:
             return batch
 
         # The gradient or the statistics have jumped. Find out what happens without this batch.
-        without_batch = self._rehearse(None, draw, before, limit=JUMP * usual_norm)
+        without_batch = self._rehearse(
+            first=None, draw=draw, before=before, limit=JUMP * usual_norm
+        )
         # At the start of training there are no recent norms, so the rehearsal gives the usual one.
         if not self._recent and math.isfinite(without_batch.gradient):
             usual_norm = without_batch.gradient

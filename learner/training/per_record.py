@@ -53,7 +53,7 @@ def is_sequence(model: nn.Module) -> bool:
         # No layer may be used twice, because only one input is noted for each layer.
         and len(layers) == len(list(model.named_modules(remove_duplicate=False)))
         and all(type(layer) in BY_RECORD and not has_hooks(layer) for layer in layers)
-        and all(map(_has_columns, _trained_layers(model).values()))
+        and all(map(_is_supported, _trained_layers(model).values()))
     )
 
 
@@ -66,7 +66,7 @@ def _trained_layers(model: nn.Module) -> dict[str, nn.Module]:
     }
 
 
-def _has_columns(layer: nn.Module) -> bool:
+def _is_supported(layer: nn.Module) -> bool:
     """Whether `_columns` supports this layer, and all its weights are trained."""
     if not all(weight.requires_grad for weight in layer.parameters()):
         return False  # a frozen weight gets no noise, so it must not get a gradient either

@@ -105,7 +105,7 @@ class Detector:
         accusation = Accusation(peer, entry.incarnation, self._table.my_id, refused, signature)
         was_alone = self.missed.is_alone
         self.missed.add(accusation, now)
-        self.hear([accusation], "", now)
+        self.hear([accusation], source="", now=now)
         # This accusation may have been against the last member that this peer could reach.
         if not was_alone:
             self._judge_alone(now)

@@ -136,7 +136,7 @@ async def _fetch_authority(
     """
     try:
         with trio.fail_after(LIMIT_S):
-            server = await connect(tcp, address, tls.anonymous_context(None))
+            server = await connect(tcp, address, tls.anonymous_context(authority=None))
             async with open_enrolment(server, address) as (socket, authority):
                 await socket.close("compared")
         try:

@@ -181,7 +181,7 @@ async def enrol(tcp: Tcp, ticket: Ticket, key: Ed25519PrivateKey) -> Enrolled:
 
     async def apply(socket: WebSocket, authority: bytes, _: trio.CancelScope) -> Enrolled:
         await socket.send(ENROL.encode(Apply(ticket.secret, request(key))))
-        return Enrolled(authority, _granted(await socket.receive(), authority, key))
+        return Enrolled(authority, _read_granted_chain(await socket.receive(), authority, key))
 
     return await with_member(tcp, ticket, apply)
 
@@ -203,7 +203,7 @@ async def renew(
             connected = await connect_to_issuer(network, address)
             async with open_enrolment(connected, address) as (socket, _):
                 await socket.send(ENROL.encode(Renew(chain, request(key), revocation)))
-                return _granted(await socket.receive(), authority, key)
+                return _read_granted_chain(await socket.receive(), authority, key)
     except FAILURES as error:
         raise Unreachable(f"{address}: {description(error)}") from None
 
@@ -219,14 +219,16 @@ async def pass_on(
             connected = await connect_to_issuer(network, address)
             async with open_enrolment(connected, address) as (socket, _):
                 await socket.send(ENROL.encode(application))
-                return _granted(
+                return _read_granted_chain(
                     await socket.receive(), authority, read_request(application.request)
                 )
     except FAILURES as error:
         raise Unreachable(f"{address}: {description(error)}") from None
 
 
-def _granted(data: bytes, authority: bytes, key: Ed25519PrivateKey | Ed25519PublicKey) -> Chain:
+def _read_granted_chain(
+    data: bytes, authority: bytes, key: Ed25519PrivateKey | Ed25519PublicKey
+) -> Chain:
     """Decode the issuer's answer, and check that it is a valid chain for `key`."""
     answer = ENROL.decode(data)
     if isinstance(answer, Refused):

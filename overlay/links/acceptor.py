@@ -166,8 +166,8 @@ class Acceptor:
             # "homeless" means that neither peer has a network yet. The caller's `candidacy` has the
             # lowest id that it knows, by which such peers decide who founds one.
             if refuse.kind == "homeless" and hello.candidacy is not None:
-                # The address is '' because this peer has not dialled.
-                links.step(MetHomeless(hello.candidacy, ""))
+                # `seed`, the dialled address, is '' because this peer has not dialled.
+                links.step(MetHomeless(hello.candidacy, seed=""))
             await socket.send(CONTROL.encode(refuse))
             await socket.close(refuse.kind)
             raise HandshakeFailed(f"refused {short(peer)}: {refuse.reason}")

@@ -132,7 +132,7 @@ async def adopt(tcp: Tcp, code: RelayCode, offer: Callable[[Ed25519PublicKey], A
         try:
             with trio.fail_after(LIMIT_S):
                 # The context has no authority, so only the code's id verifies the relay.
-                server = await connect(tcp, address, anonymous_context(None))
+                server = await connect(tcp, address, anonymous_context(authority=None))
                 async with server.stream:
                     if server.peer_id != code.relay:
                         raise HandshakeFailed("another key than the code's answers there")

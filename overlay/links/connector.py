@@ -165,9 +165,9 @@ class Connector:
         self.failures.pop(target, None)
         if not errors:
             return
-        ranked = sorted(errors, key=_is_silence)
+        ranked = sorted(errors, key=_is_refused_or_silent)
         causes = list(dict.fromkeys(str(error)[:MAX_CAUSE_LENGTH] for error in ranked))
-        may_be_off = all(map(_is_silence, errors))
+        may_be_off = all(map(_is_refused_or_silent, errors))
         self.failures[target] = DialFailure("; ".join(causes[:MAX_CAUSES]), may_be_off)
         if len(self.failures) > MAX_FAILURES:
             del self.failures[next(iter(self.failures))]
@@ -304,7 +304,7 @@ class Connector:
             waiter.send_nowait(result)
 
 
-def _is_silence(error: Exception) -> bool:
+def _is_refused_or_silent(error: Exception) -> bool:
     """Whether an error shows only that no daemon has answered, and not that a proxy has failed."""
     if isinstance(error, DialRefused):
         return not error.has_proxy_failed
