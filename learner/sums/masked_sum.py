@@ -472,5 +472,5 @@ def _check_sizes(parts: Sequence[Bytes], words: Words) -> int:
     """Return the right size of a share or slice. Raises SumFailed if a part has another size."""
     size = words.slice_bytes(len(parts))
     if any(len(part) != size for part in parts):
-        raise SumFailed(f"a member has sent a slice that does not have {size:,} bytes")
+        raise SumFailed(f"a member has sent a share or slice that does not have {size:,} bytes")
     return size
