@@ -60,10 +60,11 @@ class Commands:
 
 
 def takes_run(command: argparse.ArgumentParser) -> None:
-    """Add the optional argument RUN (`arguments.earlier`): a run's number, name or id.
+    """Add the optional argument RUN: a run's number, name or id.
 
     The command must be made with `shows` or wrapped in `finding_run`; both convert RUN to an id.
     """
+    # RUN is stored as `arguments.earlier`, because `arguments.run` is the command's function.
     command.add_argument("earlier", nargs="?", metavar="RUN", help=run_names.HELP)
 
 

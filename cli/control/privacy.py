@@ -28,10 +28,10 @@ if TYPE_CHECKING:
     from gossipd.api.privacy import MeterReading, PrivacyAccount, PrivacyStatus, SentList
 
     class SpentPrivacy(PrivacyStatus):
-        """The answer of `privacy.show`, with the ε spent by all jobs and by the current run."""
+        """The answer of `privacy.show`, with the ε that was spent."""
 
-        spent: float | None
-        spent_by_job: float | None
+        spent: float | None  # by all jobs
+        spent_by_job: float | None  # by the current run only; --json prints this key
 
 
 NOT_YET = (
@@ -42,6 +42,7 @@ NOT_YET_SUMMED = (
     "What your update alone would tell about single records was not measured yet. This happens\n"
     "every tenth round, if there are held-out records, but not for those of a training script."
 )
+# The caveat below the meter's result.
 LIMITS = (
     "It is one attack, on single records; a better one may find more. See gossipd manual privacy."
 )
@@ -51,6 +52,7 @@ UNCOUNTED = {
     "script": "the steps of a training script without gossipd.private.attach",
     "import": "what an imported model had learnt before",
 }
+# Explains the kind "model" in the column WHAT of `gossipctl privacy sent`.
 WHAT = (
     "A model is the weights at the moment of a member's request: they may have the steps of a round"
     "\nthat is not mixed yet. gossipd manual privacy explains the other kinds."
@@ -59,7 +61,7 @@ WITHOUT_GRADIENTS = (
     "The attack uses the models only. This job also sends mean gradients, which tell at least\n"
     "as much, so the true figure may be higher."
 )
-# Explains the kinds of messages that `gossipctl privacy sent` lists.
+# Explains further kinds of messages that `gossipctl privacy sent` lists.
 KINDS = {
     "gradient": "the mean gradient of a round's records, if this site computed one; it is a part\n"
     "of each round or share, whose size includes it",

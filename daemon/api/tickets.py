@@ -82,7 +82,7 @@ async def make_ticket(
     remote: bool = False,
 ) -> tuple[NewTicket, list[Message]]:
     """Make a ticket as `invite` describes. Returns it and its warnings. Raises RpcError."""
-    # Step 1: check the arguments before the node may be restarted.
+    # Check the arguments before the node may be restarted.
     if site is not None and node.registrar is None:
         raise refused(f"{PLAIN}; here a peer stands for a site by its name: gossipd start --name")
     registrar = _registrar(node)
@@ -103,12 +103,11 @@ async def make_ticket(
             site_warnings.append(node.site_tickets.check(site))
         except InvitationRefused as error:
             raise refused(Message.of(error)) from None
-    # Step 2: without relays, the newcomer must dial a member, so this peer needs a port. Opening
-    # one restarts the node, and the new node has its own registrar.
+    # Without relays, the newcomer must dial a member, so this peer needs a port. Opening one
+    # restarts the node, and the new node has its own registrar.
     if not relay_addresses(node.overlay.table):
         node = await _with_open_port(node, remote=remote)
         registrar = _registrar(node)
-    # Step 3: make the ticket.
     addresses, warning = await _addresses_and_warning(node)
     try:
         text, ticket = await registrar.invite(

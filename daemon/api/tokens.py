@@ -51,6 +51,7 @@ async def listed(node: Node, /) -> list[ListedToken]:
         ]
 
 
+# `is_always_possible`: a token can be revoked even if the audit log cannot be written.
 @method(
     "token.revoke", errors=[Code.BAD_NAME], audit=Audit(shows=("name",), is_always_possible=True)
 )

@@ -1,7 +1,7 @@
 """Averages compressed messages if all members exchange with each other, and keep one joint model.
 
 A member sends weights + remainder − reference, compressed (`learner.algorithms.joint`). The
-reference follows from the *joint state*, mainly the joint weights and a momentum. A member whose
+reference is the joint weights `start` + beta · momentum, all from the *joint state*. A member whose
 digest differs takes the others' state. If no members agree, all send whole messages once.
 
 Rules kept here:
@@ -47,7 +47,8 @@ from learner.protocol.channel import Buffer
 from learner.protocol.rounds import Encode, TakeJointState
 
 # The algorithm's `memory` has the tensors that last from round to round. There, START names the
-# joint weights and REMAINDER the remainder, both float32 [1, w].
+# joint weights and REMAINDER the remainder, both float32 [1, w]. Only `scaffold` has a momentum, so
+# with `dpsgd` the reference equals the joint weights.
 REMAINDER = "remainder"
 # The rows of `Message.bounds`. HELD is 1 for a tensor that the turn has left equal to the joint
 # model's, such as a frozen layer.
@@ -55,7 +56,13 @@ LOW, HIGH, HELD = range(3)
 
 
 class JointModel:
-    """One member's part in the joint rounds of `dpsgd` or `scaffold`."""
+    """One member's part in the joint rounds of `dpsgd` or `scaffold`. It has three states:
+
+    - `_is_model_new`: the model has had no turn yet. A planned turn takes it as the joint model.
+    - `_may_be_shared`: other members may have the same joint weights, as after a joint round. Only
+      then does this peer have a `digest`, and can send changes.
+    - neither, as after `drop`: this peer must take the others' state, or send a whole message.
+    """
 
     def __init__(self, algorithm: Algorithm) -> None:
         # Computes the reference and applies a mean, in *blocks*: short ranges within one tensor.
@@ -65,7 +72,7 @@ class JointModel:
         # The cached digest, and the joint weights for which it was computed.
         self._digest = ""
         self._weights_of_digest: Tensor | None = None
-        # Whether the memory's START belongs to the joint rounds, so that `drop` must remove it.
+        # Whether `drop` must remove START. `scaffold`'s plain rounds use that name too.
         self._has_start = False
         self.on_model_replaced()
 
@@ -75,11 +82,12 @@ class JointModel:
         return MessageCode(self.arithmetic)
 
     def on_model_replaced(self) -> None:
-        """Forget whether there is a joint model. The next turn may offer the new model as one."""
-        self._is_model_new = True  # until the first turn of this model
+        """Begin again with a new model. This leaves the memory, and so `_has_start`, alone: the
+        caller has cleared the memory, or has restored it from a checkpoint.
+        """
+        self._is_model_new = True
         # Whether the next message also has what this peer has learnt during a network split.
         self._is_from_split = False
-        # Whether other members may have the same joint weights. Only then is there a `digest`.
         self._may_be_shared = False
 
     def before_steps(self, *, is_planned: bool) -> None:
@@ -109,11 +117,14 @@ class JointModel:
         self._weights_of_digest = None
 
     def take_in(self, mean: JointMean, round: int) -> None:
-        """Complete a round: update the joint model and this peer's model from the members' mean."""
+        """Complete a round: update the joint model and this peer's model from the members' mean.
+
+        The rounds of `neighbour_copies` end here too, because they need the same arithmetic. Their
+        mean is no `_JointMean`: it differs from peer to peer, and has no remainder.
+        """
         self.arithmetic.apply_joint(mean, round)
         self._weights_of_digest = None
         self._has_start = True
-        # The other kind of mean, from `neighbour_copies`, differs from peer to peer.
         self._may_be_shared = isinstance(mean, _JointMean)
         self._algorithm.memory = without(self._algorithm.memory, REMAINDER)
         if isinstance(mean, _JointMean) and mean.is_of_changes:
@@ -146,11 +157,9 @@ class JointModel:
         beside this turn's steps, and would pull the others back to this peer's old model. The
         remainder cancels that pull, except for the fraction `own_share`, which keeps what this peer
         has learnt during a network split.
-
-        After a turn without partners, `dpsgd` has no old reference, and uses its current weights.
         """
         state = joint_state.decode(data, weight_count=self._weight_count, digest=command.digest)
-        self._ensure_start()
+        self._ensure_start()  # after a turn without partners, `dpsgd` has no old reference
         old_reference = self.arithmetic.reference()
         remainder = self.remainder()
         self.arithmetic.use_state(state)
@@ -243,14 +252,19 @@ class JointModel:
         for block in self.arithmetic.blocks:
             changes = ((share, term.changes.values(block)) for share, term in mean.terms)
             model[block.part] += message.changes.values(block) - weighted_sum(changes, block.size)
-        # The buffers, such as BatchNorm statistics, follow the weights. They are the sender's own.
+        # The sender's own buffers, such as BatchNorm statistics, follow the weights. They are the
+        # first of the uncompressed values `message.exact`, and `fragments.exact` is their number.
         model[self._weight_count :] = message.exact[: algorithm.fragments.exact]
         return torch.from_numpy(model)
 
 
 class _JointMean(Mean):
     """The mean of messages that are all whole, or all changes of one reference. Its `terms` are the
-    pairs (share, message), where a share is a normalised mixing weight."""
+    pairs (share, message), where a share is a normalised mixing weight.
+
+    A weight that has become zero at its sender is *zeroed*: its change is sent as a special code
+    for "minus the reference". So the changes decode exactly only with the reference.
+    """
 
     def __init__(
         self,

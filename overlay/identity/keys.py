@@ -39,7 +39,6 @@ class KeyUnusable(Exception):
 
 
 def new_key() -> Ed25519PrivateKey:
-    """A fresh key."""
     return Ed25519PrivateKey.generate()
 
 

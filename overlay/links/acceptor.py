@@ -109,8 +109,8 @@ class Acceptor:
             self._admission.remove(pending)
 
         connected = await self._links.transport.accept(stream)
-        # `peer_id` is the id that the caller's certificate proves, or '' without a certificate. A
-        # direct connection from a member shows that others can dial this peer.
+        # `peer_id`, the handlers' `verified_id`, is the id that the caller's certificate proves, or
+        # '' without one. A direct connection from a member shows that others can dial this peer.
         if connected.peer_id and way == "direct":
             self._links.step(Arrived(connected.peer_id))
         async with open_server(
@@ -152,9 +152,8 @@ class Acceptor:
         handshake_done: Callable[[], None],
         way: Way,
     ) -> None:
-        """Answer the first message of a control link, and run the link until it ends. `verified_id`
-        is the id that the caller's certificate proves, or '' in a network without certificates.
-        Raises HandshakeFailed if the caller is refused.
+        """Answer the first message of a control link, and run the link until it ends. Raises
+        HandshakeFailed if the caller is refused.
         """
         if not isinstance(hello, Hello):
             raise HandshakeFailed("the first message is not a hello")
@@ -171,7 +170,8 @@ class Acceptor:
             await socket.send(CONTROL.encode(refuse))
             await socket.close(refuse.kind)
             raise HandshakeFailed(f"refused {short(peer)}: {refuse.reason}")
-        # A peer that has no network yet joins the caller's network.
+        # If peers start together without a network, one founds it (`overlay.machine.founding`), and
+        # the others join when a member dials them. `refusal` has checked that this peer may do so.
         if not machine.network_id:
             links.adopt(hello.network)
         await socket.send(CONTROL.encode(make_welcome(machine, links.instance)))

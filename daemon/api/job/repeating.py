@@ -1,9 +1,8 @@
 """The control API's methods that submit the current job again with changes.
 
 `job.begin` lets a study begin without some of its sites, and `job.repeat` trains it anew.
-`study.sites` is the roster, `study.without` are the sites that the study begins without, and
-`study.expected` are the others. Only a job that belongs to a script's experiment has an
-`experiment.number` above 0.
+`study.sites` is the roster. The sites in `study.without` stay on it, but the study waits only for
+the others, `study.expected`. `experiment.number` is 0 unless the job is of a script's experiment.
 
 Rules kept here:
 - a repeat gets another seed. With the same seed, its secure sums would have nearly the same updates
@@ -13,14 +12,9 @@ Rules kept here:
   owners are asked once for approval;
 - `training.min_peers` is lowered to the number of remaining sites, but a job for several sites is
   never reduced to one site;
-- only a job that may run at this peer can be posted again, because posting makes this peer its
-  leader, and a leader's own job needs no approval. A leader that has withdrawn from the job can
-  still post it for the others, and stays withdrawn;
-- a repeat counts as the leader's approval of its own present records
-  (`gossipd_study.totals.approved_records`). That still holds if the repeat then begins without some
-  sites;
-- a repeat is possible while the owner has not answered a question about changed records. The new
-  run reads the records again, and asks again if only a few differ.
+- a repeat counts as the leader's approval of its own present records. But if only a few records
+  have changed, the difference between the old and the new totals could reveal them. The owner may
+  then be asked again (`gossipd_study.totals.approved_records`).
 """
 
 from __future__ import annotations
@@ -47,7 +41,6 @@ from learner.job.settings import Job
 from learner.metadata.totals import has_plain_totals
 from learner.schema import suggestion
 
-# The store's key for `excluded_sites`.
 EXCLUDED_KEY = "excluded_sites"
 NO_ROSTER = Message(
     "the job has no roster (study.sites), so it waits for no site",
@@ -61,7 +54,7 @@ NO_MODEL = (
     "the current version starts from fresh weights and has not begun, so it has no model to"
     " continue: leave --continue out"
 )
-# The states of a site that has decided not to take part.
+# A site in one of these states is *gone*: its own owner has decided not to take part.
 GONE = (Standing.WITHDRAWN, Standing.DECLINED)
 HAS_BEGUN = Message(
     "the study has begun",
@@ -112,7 +105,8 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
     # marks it as a copy of the posted job; for a new job file, gossipd would choose again.
     if changed.experiment.number:
         changed = replace(changed, algorithm_keys=None)
-    # If the owner has ordered the current run with `job.repeat`, the new version is a repeat too.
+    # If the owner has ordered the current run with `job.repeat`, the new version is a repeat too,
+    # and so keeps the approval of the records.
     is_repeat = job.board.approval.repeat_of_owner == job.run
     result = await _post_again(job, changed, is_repeat=is_repeat)
     return {**result, "without": list(left_out), "asks_again": asks_again}
@@ -147,11 +141,14 @@ async def repeat(
     roster = local.progress.start.roster  # each site with its state; empty without a study
     if (without or add) and not study.sites:
         raise job_invalid(NO_ROSTER)
+    # A fresh run that has not begun has no model to continue. Only a study sets `has_begun`, so a
+    # job without a roster is not checked.
     is_fresh = settings.training.start == "fresh" or posted.version == 1
     if continues and roster and not local.progress.start.has_begun and is_fresh:
         raise refused(NO_MODEL)
 
-    # The new roster: the old and the new sites, without those that are gone or named in `without`.
+    # The new roster is the old sites + `new_sites` − `dropped`. A site is dropped if it is gone and
+    # not in `add`, or if `without` names it. Unlike in `begin`, such a site leaves the roster.
     trainers = _live_trainers(job)
     added_by_name = {*map(site_name, add or ())}
     dropped_by_name = {*map(site_name, without or ())}
@@ -206,9 +203,9 @@ def _new_sites(
     # `sites.of` gives '' for a member that is certified for no site.
     joined = {*map(job.local.sites.of, trainers)} - {""}
     excluded = excluded_sites(job) - add
-    # A site that the owner has once dropped from a closed study does not return by itself. If the
-    # owner names it in `without` again, it stays in the result, because the caller would otherwise
-    # refuse that name as unknown. The caller then drops it.
+    # An excluded site returns to a closed study only through `add`. But keep one that `without`
+    # names again: `repeat` refuses a name that is neither an old nor a new site, and drops this
+    # site anyway.
     if study.closed:
         joined -= excluded - without
     return sorted((joined | add) - {*study.sites}) if study.sites else []
@@ -220,12 +217,12 @@ def next_seed(run: str) -> int:
 
 
 def excluded_sites(job: LocalJob) -> set[str]:
-    """Return the sites that this owner has dropped by name."""
+    """Return the sites that this owner has dropped by name from earlier versions."""
     return set(json.loads(job.local.store.get(EXCLUDED_KEY, "[]")))
 
 
 def exclude_sites(job: LocalJob, dropped: Iterable[str], *, but: Iterable[str]) -> None:
-    """Update the stored excluded sites: remove those in `but`, and then add those in `dropped`."""
+    """Remember that the owner has `dropped` these sites, and has taken back those in `but`."""
     excluded = (excluded_sites(job) - set(but)) | set(dropped)
     job.local.remember({EXCLUDED_KEY: json.dumps(sorted(excluded))})
 
@@ -248,18 +245,21 @@ def with_site(job: LocalJob, site: str) -> Job:
 
 
 def may_post_again(job: LocalJob) -> bool:
-    """Whether the current job needs no approval here, or the owner is its leader and has
-    withdrawn."""
+    """Whether this peer's owner may post the current job again.
+
+    Posting makes this peer the leader, whose own job needs no approval. So the job must already be
+    allowed to run here. A leader that has withdrawn can still post it for the others, and stays
+    withdrawn.
+    """
     board = job.board
     return not board.unapproved or (bool(board.withdrawal) and board.own_run == job.run)
 
 
 def _job_to_post_again(job: LocalJob, *, compares_anew: bool = False) -> PostedJob:
-    """Return the current job. Raises RpcError unless this peer's owner may post it again as its
-    leader.
+    """Return the current job. Raises RpcError unless it may be posted again.
 
-    `compares_anew` says that the new run compares the records again. The job may then be posted
-    even if it waits for the owner's approval of changed records.
+    With `compares_anew`, an open question about changed records is no obstacle, because the new run
+    checks the records itself.
     """
     if (posted := job.posted) is None:
         submit = Remedy("submit one with: gossipctl job submit job.toml", page="begin a study")

@@ -4,8 +4,8 @@ A member is *expected* if its daemon starts the script itself (--train), if `gos
 started it, or if it has trained the previous run. Each member announces this about itself in a
 notice, so all peers wait for the same members (`daemon.job.training.features.FirstRound`).
 
-The notice also says how far the script is. So another peer can tell whether an experiment is being
-trained, or was interrupted and may be replaced in a moment.
+The notice also says how far the script is. So a following script can tell whether to join the
+current experiment, or to wait because the leader may be about to begin the next one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import SCRIPT, STARTING
 
 HAS_TRAINED_KEY = "trained last script run"  # the key in the store
-# The texts of the notice, beside STARTING.
+# The texts of the notice. A third, STARTING, says that `gossipd run` has started a script that has
+# not found its run yet.
 ATTACHED = "attached "  # followed by the id of the script's run
 EXPECTED = "expected"  # any other expected member
 
@@ -37,7 +38,7 @@ class ExpectedScript:
         *,
         starts_script: bool,
     ) -> None:
-        """`first` is this peer's state in the network's first job."""
+        """`first` is this peer's state in the network's first job, for `_can_sign`."""
         self._first_job = first
         self._local = local
         self._notices = notices
@@ -76,7 +77,7 @@ class ExpectedScript:
         others = local.trainers.live_others() - local.members.left_out
         if any(texts.get(peer) == ATTACHED + run for peer in others):
             return True
-        # A large network has no such notices, so also look at the neighbours' states.
+        # A large network has no such notices (see `_text`), so also look at the neighbours' states.
         states = local.view.states().values()
         return any(state.run == run and state.life is State.TRAINING for state in states)
 
@@ -102,10 +103,14 @@ class ExpectedScript:
         """Whether this peer's certificate is valid now. With a wrong clock it is not, and
         neighbours would treat the notice as forged.
         """
+        # `knows` also checks the member entry's signature. Only the first job has the entry as it
+        # was signed; an added job's group changes some fields.
         return self._local.overlay.signer.knows(self._first_job.overlay.members.me)
 
     def _text(self) -> str | None:
         """Return the text for the notice; None withdraws the notice."""
+        # In a large network, a notice from each member would be too much traffic. A run then waits
+        # for no particular script, but still for `training.min_peers` members.
         if self._notices.is_large_network:
             return None
         if self._script_run and self._script_run == self._local.progress.run:
@@ -115,7 +120,6 @@ class ExpectedScript:
         return EXPECTED if self._launchers or self._starts_script or self._has_trained else None
 
     def _update_has_trained(self) -> None:
-        """Update and store `_has_trained`."""
         local = self._local
         posted = self._board.posted
         has_trained = self._has_trained

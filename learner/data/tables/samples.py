@@ -67,7 +67,8 @@ def records_of(fitted: MatchedTable) -> Records:
         digests.of_columns(input_values),
         digests.of_columns({name: fitted.values[name] for name in targets}),
     )
-    # In a table with pictures, a row is identified by the hash of its pixels instead.
+    # In a table with pictures, a row is identified by the hash of its pixels instead. A usual key
+    # has two halves, for the even and the odd columns, but that hash has none.
     if fitted.keys is not None:
         records = replace(records, keys=fitted.keys, has_halves=False)
     if fitted.group is not None:
