@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 import textwrap
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from cli.control.command import SHORT, Arguments, Commands, plain, present, shows
 from cli.tables import pairs, size, table
@@ -35,12 +35,8 @@ if TYPE_CHECKING:
 
 
 NOT_YET = (
-    "What neighbours can learn about single records was not measured yet. This happens every\n"
-    "tenth round, if there are held-out records, but not for the records of a training script."
-)
-NOT_YET_SUMMED = (
-    "What your update alone would tell about single records was not measured yet. This happens\n"
-    "every tenth round, if there are held-out records, but not for those of a training script."
+    "What {} about single records was not measured yet. This happens every tenth round, if there"
+    " are held-out records, but not for {} of a training script."
 )
 # The caveat below the meter's result.
 LIMITS = (
@@ -86,6 +82,34 @@ WHAT_IS_SUMMED = (
     "joint is the model of the last sum."
 )
 WIDTH = 80  # the columns of a wrapped text in the table
+PARAGRAPH_WIDTH = 90
+
+
+class _PlanOption(NamedTuple):
+    """An option of `gossipctl privacy plan`. Its value must be above 0 and below `upper_bound`."""
+
+    name: str
+    kind: type
+    help: str
+    rule: str = "1 or more"  # the allowed values, for the error message
+    upper_bound: float = math.inf
+
+
+PLAN_OPTIONS = (
+    _PlanOption("records", int, "training records; default: this peer's"),
+    _PlanOption(
+        "epsilon", float, "the limit; default: the job's", rule="a number above 0, such as 3"
+    ),
+    _PlanOption(
+        "delta",
+        float,
+        "the probability with which it may fail; default: the job's",
+        rule="above 0 and below 1, such as 1e-5",
+        upper_bound=1,
+    ),
+    _PlanOption("batch-size", int, "records in a step; default: the job's"),
+    _PlanOption("steps", int, "steps in a round; default: the job's"),
+)
 
 
 def add_commands(commands: Commands) -> None:
@@ -103,14 +127,8 @@ def add_commands(commands: Commands) -> None:
         "plan", "how many rounds your records afford in private training", _plan,
         "gossipctl privacy plan", "gossipctl privacy plan --records 2000 --epsilon 1",
     )  # fmt: skip
-    for name, kind, text in (
-        ("records", int, "training records; default: this peer's"),
-        ("epsilon", float, "the limit; default: the job's"),
-        ("delta", float, "the probability with which it may fail; default: the job's"),
-        ("batch-size", int, "records in a step; default: the job's"),
-        ("steps", int, "steps in a round; default: the job's"),
-    ):
-        planned.add_argument(f"--{name}", type=kind, help=text)
+    for option in PLAN_OPTIONS:
+        planned.add_argument(f"--{option.name}", type=option.kind, help=option.help)
     confirm = group.add(
         "confirm", "after a restore from a backup: say what was spent since",
         shows("privacy.confirm", plain, "epsilon"),
@@ -180,18 +198,23 @@ def secure_sums(sums: SecureSums | None) -> list[tuple[str, str]]:
     """
     if not sums:
         return []
-    # A long text is wrapped, and only its first line has the name.
-    return [
-        (name if place == 0 else "", line)
-        for name, text in on_sums(sums)
-        for place, line in enumerate(textwrap.wrap(text, WIDTH, break_on_hyphens=False))
-    ]
+    return [line for name, text in on_sums(sums) for line in _wrapped(name, text)]
+
+
+def _wrapped(name: str, text: str) -> list[tuple[str, str]]:
+    """Wrap a text into lines for `pairs`. Only the first line has the name."""
+    lines = textwrap.wrap(text, WIDTH, break_on_hyphens=False)
+    return [(name if place == 0 else "", line) for place, line in enumerate(lines)]
 
 
 def _meter(meter: MeterReading | None, is_summed: bool) -> str:
     """Describe the meter's result. `is_summed` selects the wording for secure aggregation."""
     if meter is None:
-        return NOT_YET_SUMMED if is_summed else NOT_YET
+        if is_summed:
+            text = NOT_YET.format("your update alone would tell", "those")
+        else:
+            text = NOT_YET.format("neighbours can learn", "the records")
+        return textwrap.fill(text, PARAGRAPH_WIDTH)
     right = 100 * meter["right"]
     error = 200 * meter["error"]  # two standard errors, in percent
     messages = meter["messages"]
@@ -217,13 +240,12 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
     if answer["restored"]:
         lines.append(("ATTENTION", "restored from a backup: gossipctl privacy confirm --help"))
     if failed := answer.get("failed_epsilon"):  # a run of an earlier release has not kept its ε
-        wrapped = textwrap.wrap(f"{failed}; see gossipctl doctor", WIDTH, break_on_hyphens=False)
-        lines += [("" if place else "ATTENTION", line) for place, line in enumerate(wrapped)]
+        lines += _wrapped("ATTENTION", f"{failed}; see gossipctl doctor")
     if job is None or job["mechanism"] == "none":
         what = "the sums tell" if answer.get("sums") else "neighbours can learn"
         lines.append(("job", f"no private training: nothing limits what {what}"))
     else:
-        limit = f"ε ≤ {job['epsilon']:g} at δ = {job['delta']:g}"
+        limit = _limit(job["epsilon"], job["delta"])
         spent = answer["spent_by_job"]
         declared = answer["declared_by_run"].get(answer["run"] or "", 0.0)
         spent_text = _spent(None if spent is None else spent + declared)
@@ -233,7 +255,7 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
         if causes := not_counted(answer):
             lines.append(("not counted", causes))
     if owner["epsilon"]:  # 0 means no limit
-        limit = f"ε ≤ {owner['epsilon']:g} at δ = {owner['delta']:g}"
+        limit = _limit(owner["epsilon"], owner["delta"])
         spent = _spent_by_all_jobs(answer)
         is_over = spent is not None and spent > owner["epsilon"]
         over = ", more than this limit" if is_over else ""
@@ -251,6 +273,10 @@ def _spent_by_all_jobs(answer: SpentPrivacy) -> float | None:
 def not_counted(answer: PrivacyAccount) -> str:
     """Describe what the ε of a run does not include; '' if it includes everything."""
     return "; ".join(UNCOUNTED.get(cause, cause) for cause in answer.get("uncounted", ()))
+
+
+def _limit(epsilon: float, delta: float) -> str:
+    return f"ε ≤ {epsilon:g} at δ = {delta:g}"
 
 
 def _spent(epsilon: float | None) -> str:
@@ -299,16 +325,10 @@ def sent(answer: SentList) -> str:
 
 
 def _plan(target: Target, arguments: Arguments) -> None:
-    for name, upper_bound, rule in (
-        ("records", math.inf, "1 or more"),
-        ("epsilon", math.inf, "a number above 0, such as 3"),
-        ("delta", 1, "above 0 and below 1, such as 1e-5"),
-        ("batch-size", math.inf, "1 or more"),
-        ("steps", math.inf, "1 or more"),
-    ):
-        value = getattr(arguments, name.replace("-", "_"))
-        if value is not None and not 0 < value < upper_bound:
-            raise ControlError(USAGE, f"--{name} must be {rule}, not {value}")
+    for option in PLAN_OPTIONS:
+        value = getattr(arguments, option.name.replace("-", "_"))
+        if value is not None and not 0 < value < option.upper_bound:
+            raise ControlError(USAGE, f"--{option.name} must be {option.rule}, not {value}")
     present(lambda: _afford(target, arguments), plan, arguments, doing="computing")
 
 
