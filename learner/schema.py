@@ -90,7 +90,7 @@ def setting(
 
     - `help` is shown by `gossipd init` and in the docs.
     - `choices` limits a string, or each string of a list.
-    - `also` allows strings beside `choices`. It is a description of them for error messages, and a
+    - `also` allows strings beside `choices`. It is a pair: their description for users, and a
       function that tests a string.
     - `minimum` and `maximum` bound a number, both inclusive.
 

@@ -64,8 +64,8 @@ def run_app(
     """Train the app in `folder` until the run is finished.
 
     - `node_config`: further values for the ClientApp's node config, besides this peer's partition;
-    - `waived`: Flower's privacy protections that the owner agrees to train without. gossipd does
-      not run them, so it refuses an app that needs any other (`Protections`);
+    - `waived`: Flower's privacy protections that the owner agrees to train without. An app is
+      refused if it needs one that is neither waived nor replaced by the job (`Protections`);
     - `corrects`: whether to correct the client's gradients. If false, the result equals FedAvg's.
 
     Raises NotRunning, Refused, or what the app raises."""

@@ -58,8 +58,9 @@ class Passes(Protocol):
     def update(self, vectors: Vectors, share: Tensor, *, is_capped: bool) -> Gains:
         """Mix the model, set the momentum to its move, and compute c ← λc + Wt − share · t.
 
-        t is this peer's tracker as it has entered the mean, and `share` is the total mixing weight
-        of the peers with a tracker. Returns the comparison of the new c with the old one.
+        t is this peer's tracker as it has entered the mean. `share` is the total mixing weight of
+        the peers with a tracker, or 0 if this peer does not use the mean. Returns the comparison of
+        the new c with the old one.
         """
 
 

@@ -138,8 +138,9 @@ def _check_per_part(partition: Partition, key: str, source: str) -> list[Problem
 
 
 def _check_ratios(partition: Partition, source: str) -> list[Problem]:
-    """For each part, `ratios` has the relative frequency of each class, and `fractions` the part's
-    fraction of all records."""
+    """Check a partition of the kind "ratios". For each part, `ratios` has the relative frequency of
+    each class, and `fractions` the part's fraction of all records.
+    """
     problems = _check_per_part(partition, "ratios", source)
     width = len(partition.ratios[0]) if partition.ratios else 0
     for index, row in enumerate(partition.ratios):
