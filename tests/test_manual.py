@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from cli.gossipd import main
 from docs.programs import algorithm_table
 from gossipd import manual
 from learner.job.algorithms import ALGORITHMS
@@ -58,3 +59,21 @@ def test_every_algorithm_has_its_equations():
     head, *names = re.findall(r"^\| `([\w-]+)` \|", section, re.MULTILINE)
     assert head == "algorithm"
     assert sorted(names) == sorted(ALGORITHMS)
+
+
+def _manual(capsys, page):
+    code = main(["manual", page])
+    return code, *capsys.readouterr()
+
+
+def test_the_name_of_a_folder_lists_its_pages(capsys):
+    code, listed, _ = _manual(capsys, "Operation")
+    assert code == 0
+    assert "operation/relays" in listed
+    assert "reference/job" not in listed
+
+
+def test_a_mistyped_page_ends_with_the_nearest_name(capsys):
+    code, _, error = _manual(capsys, "privcy")
+    assert code == 2
+    assert error.splitlines()[-1] == "gossipd: there is no page 'privcy'. Did you mean 'privacy'?"

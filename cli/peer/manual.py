@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import difflib
 import sys
 from typing import Any
 
@@ -27,16 +28,25 @@ def _show(arguments: argparse.Namespace) -> int:
 
     from gossipd import manual
 
-    name = arguments.page
+    name = arguments.page.lower()
     if file := manual.find(name):
         pydoc.pager(file.read_text("utf-8"))
         return 0
-    listed = _table_of_contents(manual.contents())
-    if name:
-        print(f"gossipd: there is no page {name!r}. Choose one:\n{listed}", file=sys.stderr)
-        return 2
-    print(listed)
-    return 0
+    contents = manual.contents()
+    in_folder = {
+        part: titles
+        for part, titles in contents.items()
+        if any(page.startswith(f"{name}/") for page in titles)
+    }
+    if in_folder or name in ("", "index"):
+        print(_table_of_contents(in_folder or contents))
+        return 0
+    nearest = difflib.get_close_matches(name, [file.stem for file in manual.pages().values()], n=1)
+    remedy = f"Did you mean {nearest[0]!r}?" if nearest else "Choose one of these."
+    # The error comes last, because the list is longer than a terminal.
+    print(_table_of_contents(contents), end="\n\n", file=sys.stderr)
+    print(f"gossipd: there is no page {arguments.page!r}. {remedy}", file=sys.stderr)
+    return 2
 
 
 def _table_of_contents(contents: dict[str, dict[str, str]]) -> str:
