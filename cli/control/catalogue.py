@@ -37,8 +37,13 @@ def add_actions(group: Commands) -> None:
         command.add_argument(
             "--train", metavar="COMMAND", default="", help="the command of your training script"
         )
-        command.add_argument("--priority", type=int, default=0, help="of jobs that take turns"
-            " (learner.jobs_at_once), those with a higher one go first")  # fmt: skip
+        command.add_argument(
+            "--priority",
+            type=int,
+            default=0,
+            help="of jobs that share a learner (learner.jobs_at_once), those with a higher one go"
+            " first",
+        )
     leave = group.add(
         "leave", "train a job no longer; its model stays, and it withdraws nothing",
         shows("job.leave", left, "name"), "gossipctl job leave language",

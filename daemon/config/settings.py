@@ -157,9 +157,12 @@ class LearnerSettings:
         maximum=1024,
     )
     jobs_at_once: int = setting(
-        1, "how many jobs of a network this peer trains at the same time; further ones take turns"
-        " of ten minutes", minimum=1, maximum=64,
-    )  # fmt: skip
+        1,
+        "how many jobs of a network this peer trains at the same time; with more jobs, each gets"
+        " time slices of ten minutes",
+        minimum=1,
+        maximum=64,
+    )
     device: str = setting(
         "auto",
         "where to compute; auto: the first accelerator that works, else cpu",
