@@ -81,7 +81,7 @@ def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
 
 
 def _described(error: ControlError) -> dict[str, object]:
-    """Convert an error to a dictionary for --json, with the page's wording and field, if any."""
+    """Convert an error for --json. Add its wording and its form field on the page, if any."""
     from gossipd.messages import Message  # imported here: --help should not wait for dataclasses
 
     described = {"message": str(error), "exit_code": error.exit_code, "data": error.data}

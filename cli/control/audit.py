@@ -111,6 +111,7 @@ def _entries(entries: list[dict[str, Any]]) -> str:
         what = f"{WORDS[action]} ({action})" if action in WORDS else action
         if str(entry["number"]) in failed:
             what = f"tried {action}, which failed"
+        # Leave out empty details. But a setting may have been changed to 0 or false, so show it.
         details = ", ".join(
             f"{key}={value}"
             for key, value in entry["details"].items()

@@ -55,10 +55,10 @@ def _terms(arguments: Arguments) -> dict[str, Any]:
     """Return the parameters that say how this peer takes part: its data, script and priority."""
     from learner.job.data_sources import source_of  # imported here: few commands need it
 
-    data = source_of(arguments.data)
+    data = source_of(arguments.data)  # turns a bare path into KIND:PATH
     kind, colon, path = data.partition(":")
-    # In KIND:PATH, such as csv:table.csv, make the path absolute, because the daemon has another
-    # working directory. Two other forms have a colon too: package.module:name, and a drive (`C:`).
+    # Make the path absolute, as in csv:/data/table.csv, because the daemon has another working
+    # directory. Two other forms have a colon too: package.module:name, and a drive (`C:`).
     if colon and "." not in kind and not Path(data).drive:
         data = f"{kind}:{Path(path).expanduser().absolute()}"
     return {"data": data, "script": arguments.train, "priority": arguments.priority}
@@ -108,7 +108,7 @@ def jobs(answer: JobList) -> str:
     rows = [
         (
             job["name"],
-            job["job"][:8] or None,
+            job["job"][:8] or None,  # the first job has no id
             _state(job),
             ", ".join(job["trainers"]) or "nobody",
             f"{job['author_name']} (revoked)" if job.get("author_revoked") else job["author_name"],
@@ -119,7 +119,7 @@ def jobs(answer: JobList) -> str:
 
 
 def _state(job: ListedJob) -> str:
-    if job.get("withdrawal"):
+    if job.get("withdrawal"):  # comes first, because "unapproved" is then set too
         return str(job["withdrawal"])
     if job["unapproved"]:
         return "waits for you"

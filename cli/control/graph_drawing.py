@@ -34,6 +34,7 @@ def dot(answer: Topology) -> str:
     """Format the graph as Graphviz text, as for `gossipctl topology --dot | dot -Tsvg`."""
     directed = answer["directed"]
     kind, arrow = ("digraph", "->") if directed else ("graph", "--")
+    # Graphviz quotes texts like JSON.
     title = json.dumps(f"{answer['topology']}, round {answer['round']}")
     lines = [f"{kind} gossipd {{", f"  label={title};", "  layout=neato; overlap=false;"]
     for peer in sorted(answer["names"]):
@@ -69,6 +70,7 @@ def png(answer: Topology, path: Path) -> None:
         places,
         ax=axes,
         with_labels=few,
+        # matplotlib would read a $ in a name as the start of a formula.
         labels={peer: _label(answer, peer).replace("$", r"\$") for peer in graph},
         node_size=500 if few else 25,
         node_color=[

@@ -29,8 +29,8 @@ def is_id(word: str) -> bool:
 
 
 def listed_runs(target: Target) -> list[DescribedRun]:
-    """Fetch the runs of `gossipctl job runs`, the oldest first. The list is empty if the daemon
-    cannot list them. Raises ControlError.
+    """Fetch the runs of `gossipctl job runs`, the oldest first. The list is empty if the daemon is
+    too old to list them, or lacks the study package. Raises ControlError.
     """
     try:
         return call(target, "job.runs")["runs"][::-1]
@@ -85,7 +85,7 @@ def run_id(target: Target, word: str) -> str:
 
 
 def finding_run(command: Command) -> Command:
-    """Wrap a command, so that its argument RUN (`command.takes_run`) is converted to an id."""
+    """Wrap a command, so that its argument RUN, `arguments.earlier`, is converted to an id."""
 
     @functools.wraps(command)
     def with_id(target: Target, arguments: argparse.Namespace) -> None:

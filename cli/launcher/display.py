@@ -110,7 +110,8 @@ class Display:
 def open_display(program: str) -> Iterator[Display]:
     """Yield the display, and remove its bar at the end of the block."""
     with contextlib.ExitStack() as stack:
-        # An output that was closed at the program's start is None.
+        # The bar needs control characters, so bypass the wrapper of stderr that escapes them.
+        # stderr is None if it was closed at the program's start.
         stream = unescaped(sys.stderr) or stack.enter_context(
             open(os.devnull, "w", encoding="utf-8")
         )

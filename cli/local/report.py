@@ -80,13 +80,16 @@ def _score_columns(peers: list[dict[str, Any]], *, of_script: bool) -> dict[str,
     if not of_script:
         return columns
     final = [_final_cells(peer) for peer in peers]
+    # `result_names` keeps the metrics that describe the model, and drops speeds and counters.
     for name in result_names({name: None for cells in final for name in cells}):
         columns[name] = [cells.get(name) for cells in final]
     return {title: cells for title, cells in columns.items() if any(cells)}
 
 
 def _final_cells(peer: dict[str, Any]) -> dict[str, str]:
-    """Format a script's own metrics: those of its final model, or else the newest ones."""
+    """Format a script's own metrics: those of its final model, or else the newest ones. The sign
+    EARLIER marks a value that is not from the last round.
+    """
     metrics = peer["final_metrics"] or peer["reported"] or {}
     has_own_column = {
         TRAIN_LOSS: True,
@@ -103,9 +106,8 @@ def _final_cells(peer: dict[str, Any]) -> dict[str, str]:
 def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
     """Return the summary without the bias of early stopping (`patience`), and a note if it changed.
 
-    Early stopping chooses a model on one half of the held-out records, so metrics that include this
-    half are too good. The "figures" of a peer's `last` model replace them. These are from the other
-    half if "chosen_on" is OTHER.
+    Metrics that include the choosing half are too good. So the "figures" of each peer's `last`
+    model replace them. Its "chosen_on" is OTHER if these are from the reporting half.
     """
     lasts = [peer.get("last") or {} for peer in summary["peers"]]
     if not any(last.get("chosen_on") == OTHER for last in lasts):

@@ -37,8 +37,8 @@ class Script:
 
     command: tuple[str, ...]
     values: Mapping[str, str] = field(default_factory=dict)  # of --set KEY=VALUE
-    # Whether the user sees the output of the first peer's script. This is so if the script was
-    # named instead of a job file, and not with --train.
+    # Whether the user sees the output of the first peer's script. This is true for `gossipd local
+    # SCRIPT`, and false for a script that is given with --train.
     is_shown: bool = False
 
 
@@ -74,6 +74,8 @@ def running_scripts(
     kills the scripts if this process is killed. With `quiet`, no script writes to standard output,
     which stays free for JSON.
     """
+    # The variables SET and FRESH pass --set and --fresh to a script. Inherited values of them are
+    # not meant for this trial.
     inherited = {name: value for name, value in os.environ.items() if name not in (SET, FRESH)}
     scripts = []
     with contextlib.ExitStack() as stack:
@@ -90,6 +92,7 @@ def running_scripts(
                 variables["GOSSIPD_DATA_PART"] = f"{index + 1}/{parts}"
             if index == 0 and script.values:
                 variables[SET] = json.dumps(script.values)
+            # The watchdog recognizes the script and its children by this environment variable.
             watchdog.add_variable("GOSSIPD_SOCKET", variables["GOSSIPD_SOCKET"])
             if index == 0 and script.is_shown:
                 log = None

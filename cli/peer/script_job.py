@@ -23,7 +23,8 @@ from learner.job.lengths import open_length_keys, with_length_of
 from learner.job.reading import default_script_job, job_from_table
 from learner.job.settings import Job
 
-# The releases whose daemons refuse a job with the section [plan].
+# The releases whose daemons refuse a job with the section [plan]. `as_submitted` writes an empty
+# one if the job's file leaves the plan to gossipd (`leaves_plan`).
 WITHOUT_PLANS = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
 
@@ -58,8 +59,9 @@ def submit_job(daemon: Daemon, job: Job | None) -> None:
         if template and length:
             daemon.call("job.submit", job=as_submitted(job), for_later_runs=True)
         return
-    # The new version should keep the values that the script has filled in. A daemon does that
-    # itself if it reports `length`, or has fitted the run from its template.
+    # The new version should keep the script's fit. A daemon keeps it by itself if it reports
+    # `length`, or has fitted the run from its template. Otherwise write the fit into the job;
+    # `length_keys=None` says that no key of the run length is left open.
     if not length and not _is_fitted_from_template(shown):
         job = replace(_as_fitted(job, shown), length_keys=None)
     daemon.call("job.submit", job=as_submitted(job))
@@ -68,8 +70,8 @@ def submit_job(daemon: Daemon, job: Job | None) -> None:
 def _is_template(shown: ShownJob, job: Job) -> bool:
     """Return whether `job` is the file that this peer has submitted."""
     template = shown.get("template")
-    # The template does not show whether its file named a graph. But gossipd chooses to mix all with
-    # all only for a file that named none.
+    # The template does not show whether its file named a topology (`names_graph`). But if all peers
+    # mix with all, gossipd has chosen that, so the file named none.
     if template is None or (job.names_graph and shown.get("mixes_with_all")):
         return False
     # The template also has rounds and steps that its file has left open. Remove those.
@@ -93,7 +95,7 @@ def _may_be_file_of(shown: ShownJob, job: Job) -> bool:
         template = job_from_table(table, source="the stored job")
         if template == job and template.algorithm_keys == job.algorithm_keys:
             return True
-    if _is_fitted_from_template(shown):  # then the run comes from the template, which differs
+    if _is_fitted_from_template(shown):  # the run comes from that template, and so not from `job`
         return False
     return _is_current(_as_fitted(job, shown), _network_job(shown), shown.get("chosen_keys", []))
 
@@ -134,5 +136,6 @@ def _is_current(job: Job, current: Job, chosen_keys: list[str]) -> bool:
     """
     keys = open_keys(job)
     names_chosen_key = job.algorithm_keys is not None and not set(chosen_keys) <= set(keys)
+    # Give `job` the current values of all that is ignored.
     job = replace(as_chosen_for(job, keys, current), experiment=current.experiment)
     return job.to_json() == current.to_json() and not names_chosen_key
