@@ -1,8 +1,4 @@
-"""The interface through which the daemon uses the package `gossipd_study`.
-
-There is only this one application, so it is found by name, without a registry. Without the package,
-a daemon trains as usual, and refuses every job that has totals.
-"""
+"""The interface through which the daemon uses the package `gossipd_study`, if that is installed."""
 
 from __future__ import annotations
 
@@ -52,7 +48,7 @@ class ControlServer:
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """A copy of the owner's data that was uploaded on the page."""
+    """An upload's folder, and the jobs that use it."""
 
     folder: Path
     needed_by: frozenset[str]  # the ids of the jobs that will need it
@@ -91,8 +87,8 @@ class Application:
     async def describe_runs(
         self, job: LocalJob, trained: list[SavedRun], *, with_current: bool
     ) -> list[DescribedRun]:
-        """Describe the `trained` runs and the runs that have an answer. If `with_current` is true,
-        include the current run. Raises RpcError.
+        """Describe the `trained` runs and those that have a study's answer. With `with_current`,
+        include the current run; only the study can describe it. Raises RpcError.
         """
         if with_current and job.posted is not None:
             raise refused(NO_STUDY)
@@ -105,7 +101,7 @@ class Application:
 
     @contextmanager
     def calling(self, job: LocalJob) -> Iterator[None]:
-        """Mark the block as a client's call about this job."""
+        """Wrap a call of the control API, so that the study's methods know which job it means."""
         yield
 
     def on_token_revoked(self, holder: str) -> None:

@@ -43,6 +43,7 @@ from learner.job.reasons import APPROVAL
 LOOK_S = 10.0  # the time between two checks
 LASTS_S = 60.0  # a problem that ends sooner is not reported
 LIMIT_S = 60.0  # the time limit for one run of the command
+# LEFT_OUT means that this peer does not take part, and WORSE that its model is bad or gets worse.
 APPROVE, LEFT_OUT, CUT_OFF, WORSE, CERTIFICATE = OCCASIONS
 
 
@@ -51,7 +52,9 @@ Occasion = tuple[str, str]  # one of OCCASIONS, and the name of its job or ''
 
 def occasions(node: Node) -> Iterator[tuple[Occasion, Finding]]:
     """Yield each occasion that needs the owner now, with the finding that describes it."""
+    # The jobs that this peer trains, or else the first job.
     jobs = node.catalogue.trained() or [node.catalogue.usual()]
+    # `exclusion` finds that this peer is revoked, and `duplicate` that a copy of it runs too.
     if (identity_problem := exclusion(node) or duplicate(node)) is not None:
         yield (LEFT_OUT, ""), identity_problem
     if exclusion(node) is None:
@@ -79,7 +82,7 @@ def _occasions_of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
     if collapse := next(collapsed(job), None):
         yield WORSE, collapse
     elif progress.standing == "behind":
-        yield WORSE, next(no_better(job))
+        yield WORSE, next(no_better(job))  # the finding with `progress.shortfall`
     elif progress.health.worse:
         yield WORSE, Finding("training", "problem", Message(str(progress.health.worse)))
 

@@ -42,7 +42,7 @@ def hold_up(job: LocalJob) -> Finding | None:
         elif _is_needed(job):
             effect = "the others are too few to go on, and wait for it"
         elif local.members.stalled <= local.members.left_out.difference(progress.waits.awaited):
-            # The rounds skip every stalled member, and this peer waits for none of them.
+            # The rounds skip every stalled member (`left_out`), and this peer waits for none.
             effect = "the others go on meanwhile"
             return Finding("progress", "note", Message(text, effect, ASK_THERE))
         else:
@@ -66,7 +66,7 @@ def _is_needed(job: LocalJob) -> bool:
     local = job.local
     if job.posted is None or local.progress.results.merged is not None:
         return False
-    # `count_ready` still counts a stalled member until the rounds skip it (`left_out`).
+    # `count_ready` still counts a stalled member until the rounds skip it.
     still_counted = local.members.stalled - local.members.left_out
     return local.trainers.count_ready() - len(still_counted) < job.posted.job.peers_needed
 
@@ -98,7 +98,7 @@ def slower_peers(job: LocalJob) -> Finding | None:
         return None
     if progress.ending.has_script_ended:
         return None
-    # `shares_by_peer` has the fraction of the time spent waiting for each peer, largest first.
+    # `share` is the fraction of the time spent waiting; `shares_by_peer` splits it, largest first.
     slowest = job.local.name_of(next(iter(waits.shares_by_peer())))
     text = f"waits {100 * (waits.share or 0):.0f} % of its time, mostly for {slowest}"
     change = shorter_waits(job.posted.job)
@@ -109,14 +109,12 @@ def slower_peers(job: LocalJob) -> Finding | None:
 
 
 def slow_transfers(job: LocalJob) -> Finding | None:
-    """Report a connection that is too slow for a round, or transfers that take most of the time,
-    and say what would help.
-    """
+    """Report a line that is too slow for a round, or transfers that take most of the time."""
     progress = job.local.progress
     is_training = progress.state is State.TRAINING and progress.results.merged is None
     if not is_training or (time_use := time_to_json(job)) is None:
         return None
-    if time_use["too_slow"]:
+    if time_use["too_slow"]:  # a text that says whose line is too slow, and what helps
         page = "rounds go on without a site whose connection is too slow"
         return Finding("lines", "note", Message(time_use["too_slow"], page=page))
     if progress.time_use.limit(is_over=False) is not Limit.TRANSFERS:
@@ -136,6 +134,7 @@ def time_to_json(job: LocalJob) -> TimeUse | None:
         return None
     report = TimeReport(job.local, posted.job, has_plan=has_plan(job.notices, posted))
     is_over = job.local.progress.state.is_finished
+    # `told_slow` are the members that have said in a notice that their own lines are too slow.
     return report.to_json(is_over=is_over, told_slow=job.left_out.on_slow_lines())
 
 
@@ -144,6 +143,7 @@ def waiting_to_json(job: LocalJob) -> Waiting:
     local = job.local
     progress = local.progress
     slower = slower_peers(job)
+    # A secure sum (`sums`) keeps its own list of the members for which it waits.
     awaited = {*progress.waits.awaited, *(progress.sums.awaited if progress.sums else ())}
     return {
         "share": progress.waits.share,

@@ -63,10 +63,11 @@ def mail(answer: NewTicket, job: dict[str, Any] | None) -> str:
     study_lines = "".join(
         f"{label}: {study[key]}\n" for key, label in labels.items() if study.get(key)
     )
-    if study.get("sites"):
+    if study.get("sites"):  # the first site leads the study
         study_lines += f"{LED_BY}{study['sites'][0]}\n"
     placeholder, data = _describe_needed_data(job["data"] if job else {})
     return MAIL.format(
+        # A study's texts may spell a line break as the two characters \n.
         study=study_lines and "\n" + study_lines.replace("\\n", "\n"),
         wheel=_pip_argument(job or {}),
         addresses=" or ".join(answer["addresses"]),
@@ -97,6 +98,7 @@ def _describe_format_extras(data: dict[str, Any]) -> str:
     """Return lines about the pip extras that are needed only for certain file formats."""
     columns = data.get("columns") or {}
     text = ""
+    # A job with very many columns has only their hash, under "attached".
     if columns or data.get("attached"):
         text += "   SPSS, Stata and SAS files need an extra: 'FILE.whl[statistics]'.\n"
     if data.get("classes") or any(column.get("kind") == "picture" for column in columns.values()):
@@ -110,6 +112,7 @@ def site_in(text: str, sites: Iterable[str]) -> str:
     """
     # Undo line breaks and the > marks of a quoted mail.
     words = " ".join(word for word in text.split() if word.strip(">"))
+    # Take the longest match, because a mail to the site "St. Mary" also matches the site "St".
     return max((site for site in sites if AS_SITE.format(site) in words), key=len, default="")
 
 

@@ -110,6 +110,8 @@ def _check_packages() -> tuple[Finding, ...]:
         requirements = " ".join(metadata.requires("torchvision") or ())
     except metadata.PackageNotFoundError:
         return ()
+    # A requirement reads "torch==2.5.1" or "torch (==2.5.1)". The installed release may have a
+    # suffix such as "+cpu".
     required_torch = re.search(r"\btorch *\(?==([\w.]+)", requirements)
     text = f"torch {torch}, torchvision {vision}"
     if required_torch is None or required_torch[1] == torch.partition("+")[0]:

@@ -32,6 +32,7 @@ def study_headline(job: LocalJob) -> Headline | None:
     # or 'none' if the job has no totals.
     stage = job.extension.stage()
     trains = job.posted.job.trains  # false for a study that computes only statistics
+    # Only a job without training is WAITING for its totals. Any other is WAITING to train.
     if trains and (progress.state is State.WAITING or stage.state == "none"):
         return None
     # The *verdict* is the answer in a few sentences. Without one, or if a user's script computes
@@ -42,10 +43,9 @@ def study_headline(job: LocalJob) -> Headline | None:
         if trains:
             message = message.prefixed("Training is finished. ")
         return Headline("attention" if stage.state in ("waiting", "failed") else "quiet", message)
-    # The headline about a trained model comes before the verdict in two cases. First, the verdict
-    # has no metrics of a model (`judges_model`). Second, the final model has got worse, or training
-    # has ended early. The verdict could hide that, because its metrics may come from the other
-    # models of a cross-validation.
+    # The headline about the model replaces the verdict if that has no metrics of a model. It also
+    # does if the final model has got worse, or training has ended early. The verdict could hide
+    # that, because its metrics may come from the other models of a cross-validation.
     is_usual_end = not (progress.health.worse or _has_ended_early(progress))
     if trains and not (verdict.judges_model and is_usual_end):
         model_headline = finished(job)
@@ -80,6 +80,7 @@ def finished(job: LocalJob) -> Headline:
     model_headline = _with_other_models(job, _model_headline(progress))
     if model_headline.tone != "good" or not (job.posted and job.posted.job.study.sites):
         return model_headline
+    # In a study, good news gets further sentences with the metrics at this site.
     sentences = " ".join([model_headline.sentence, *job.extension.own_figure()])
     return Headline(model_headline.tone, Message(sentences, *model_headline.message.remedies))
 
@@ -93,7 +94,7 @@ def after_collapse(collapse: Message, progress: Progress) -> Message:
 
 
 def _has_best_model(progress: Progress) -> bool:
-    """Whether this peer keeps a best model. `not_chosen` is the reason if it chooses none."""
+    """Whether this peer keeps a best model. `not_chosen` says why it chooses none, or is ''."""
     return progress.results.best is not None and not progress.results.not_chosen
 
 
@@ -117,7 +118,7 @@ def _with_other_models(job: LocalJob, usual: Headline) -> Headline:
     news = usual.message
     message = Message(news.text, other_models(job), *news.remedies, page=news.page)
     settings = job.posted.job
-    # Some settings, such as a robust rule, do not give equal models, so that is no failure.
+    # With some settings, such as a robust rule, different models are expected and no failure.
     may_differ = why_models_differ(settings, is_merged=job.local.ends_with_merge(settings))
     comparison = job.final_models.compare()
     has_failed = comparison is not None and comparison.different and not may_differ

@@ -20,7 +20,7 @@ NO_SITE = Remedy(
 
 
 def awaited_sites(job: LocalJob) -> Message | None:
-    """Say for which sites of its roster the job waits."""
+    """Name the sites that are not ready yet, with the details and the remedy for one of them."""
     progress = job.local.progress
     me = job.local.overlay.members.me
     sites = missing(progress.start.roster)
@@ -71,8 +71,8 @@ def not_awaited(job: LocalJob) -> set[str]:
     if study is None or not study.sites:
         return set()
     sites = job.local.sites
-    # These are the members that have withdrawn, unless the study still expects their sites. In a
-    # closed study, they are also all members that belong to none of its sites.
+    # A member that has withdrawn is absent on purpose, unless its site is still `expected`, which
+    # means that the job has not left it out. In a closed study, so is a member without a site.
     peers = progress.withdrawals.keys() - sites.members_of_all(study.expected)
     if study.closed:
         members = {member.entry.peer_id for member in job.local.overlay.members.members()}
@@ -90,7 +90,6 @@ def could_begin(job: LocalJob, without: list[Site]) -> bool:
     posted = job.posted
     if posted is None or any(site.peer == me or site.state in MOMENTARY for site in without):
         return False
-    # `expected` are the study's sites, except those that were left out earlier.
     return len(posted.job.study.expected) - len(without) >= min_sites(posted.job)
 
 

@@ -51,19 +51,21 @@ async def add(
         code = read_code(relay_code)
     except ValueError as error:
         raise refused(str(error)) from None
-    # Find the older members before the relay is added, because members then announce their versions
-    # anew.
+    # Find the older members first. Once the relay is added, members announce their releases anew,
+    # so some are unknown for a while.
     older = _older_members(node)
     try:
         await add_relay(
             code,
             node.overlay,
             credentials=node.credentials,
+            # A peer that simulates an attack may connect only within this machine.
             tcp=Tcp(loopback_only=bool(node.config.lie.attack)),
             profile=node.config.overlay.profile,
         )
     except NotAdded as error:
         raise refused(Message.of(error)) from None
+    # Store the table of members now, so that the relay is still known after a restart.
     await node.keeper.save(node.overlay.table, node.overlay.network_id)
     name_of = node.catalogue.name_of
     names = sorted(name_of(entry.peer_id) for entry in older)
@@ -118,8 +120,8 @@ def _older_members(node: Node) -> list[MemberEntry]:
     """
     protocols = node.catalogue.versions.protocols()
     for peer, release in node.catalogue.versions.known().items():
-        # `protocols` lacks this peer, and the members whose releases PROTOCOLS does not list. Such
-        # a release is newer than this peer's, so it knows relays.
+        # Add this peer, and the members whose releases PROTOCOLS does not list. Those are newer
+        # than this peer's, and know relays. The exception is the name that the oldest ones share.
         if release != EARLIER_RELEASES:
             protocols.setdefault(peer, PROTOCOLS.get(release, RELAYS_SINCE))
     return [

@@ -75,6 +75,7 @@ class ControlApi:
         await trio.to_thread.run_sync(self._transfers.delete_leftovers)
         self._nursery.start_soon(self._refusals.keep_writing, config.data_dir)
         # The imported function `serve` runs one HTTP listener in a task, and reports its address.
+        # The Unix socket gets an empty `Access`, which asks for no token.
         unix = f"unix:{config.control_socket}"
         self.binds.append(await self._nursery.start(serve, self._app(Access()), unix))
         if not config.control.tcp:
@@ -129,4 +130,5 @@ class ControlApi:
 
 
 def _job_named(node: Node, name: str) -> LocalJob:
+    """Find a job. No name means the first job, unless this peer trains only one added job."""
     return named(node, name) if name else node.catalogue.usual()

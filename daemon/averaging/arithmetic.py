@@ -1,4 +1,4 @@
-"""Runs the child process that does the arithmetic, because the daemon itself does not load numpy.
+"""Runs the child process that computes the means, because the daemon itself does not load numpy.
 
 The process is a learner that does not import PyTorch. It starts with the first command. It ends
 when it has been idle for IDLE_S, which frees the shared memory. A cancelled caller does not end the
@@ -21,7 +21,7 @@ from learner.protocol.shared_memory import Payload, Pool
 
 # Used in place of the name of a training run, in the names of transfers and for their memory.
 SCOPE = "average"
-# A start takes about half a second, so after a pause this long it costs less than 1 %.
+# The process needs about half a second to start, which is less than 1 % of this pause.
 IDLE_S = 120.0
 MAX_COMMAND_S = 300.0  # a gigabyte takes only seconds, so a slower process hangs
 
@@ -53,9 +53,9 @@ class Arithmetic:
 
     async def compute(self, command: MeanCommand, *payload: Payload) -> tuple[MeanStepDone, Buffer]:
         """Return the reply to a command, and its payload. Raises AverageFailed."""
-        # `passes_plainly` checks the values of a small payload here, without the process. That is
-        # done only while the process runs, so that a call's first check starts it. Otherwise it
-        # would start during the sum, while the other members wait.
+        # If a command only checks a few values for validity, `passes_plainly` can do that here. But
+        # use this shortcut only while the process runs, so that a call's first check starts it.
+        # Otherwise it would start during the sum, while the other members wait.
         if self._has_process and passes_plainly(command, payload):
             await trio.lowlevel.checkpoint_if_cancelled()
             return MeanStepDone(), bytearray()

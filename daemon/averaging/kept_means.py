@@ -38,7 +38,7 @@ class _Kept:
     file: Blob  # The mean as a safetensors file. The blob's `version` is the mean's number.
     # The members that may fetch the mean; None means all members.
     audience: frozenset[str] | None
-    # These two describe the call, for `Policy.check_sending`.
+    # The owner's settings (`Policy`) may allow only masked calls, or only those that name `peers`.
     is_masked: bool
     is_named: bool
 
@@ -58,7 +58,7 @@ class KeptMeans:
         return bool(self._means)
 
     async def keep(self, key: str, request: Request, layout: Layout, mean: Mean) -> None:
-        """Keep a mean. It is copied, because its parts are in memory that the next call needs."""
+        """Keep a copy of a mean. The original is in memory that the next call reuses."""
         header = layout.header({"weights": json.dumps(mean.weights)})
         data = await trio.to_thread.run_sync(b"".join, [header, *mean.parts])
         self.drop(key)  # drop the old mean only now, so that a member always finds a mean
