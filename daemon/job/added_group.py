@@ -40,23 +40,23 @@ from overlay.topology.mixing_graph import Choice
 FOR_ALL = (JobState, JobRequest, JobOffer, Notice, NoticeOffer, NoticeRequest, NoticePage)
 # The store's keys that all jobs share, because they belong to the owner, and not to one job.
 COMMON = (
-    PERMITTED,
-    BLOCKED,
-    DECLARED,
-    EPSILON_UNKNOWN,
-    STALE_AT,
-    DELETED_AT,
-    TOGETHER,
-    "device",
-    "private_runs",
+    PERMITTED,  # the code and files that jobs may use
+    BLOCKED,  # the blocked members
+    DECLARED,  # the ε that the owner has declared as spent
+    EPSILON_UNKNOWN,  # set after a restore, until the owner declares it
+    STALE_AT,  # when the data directory was last set back
+    DELETED_AT,  # when the hashes of records were last deleted
+    TOGETHER,  # the last runs that this peer has trained with others
+    "device",  # the learner's last device
+    "private_runs",  # the runs that have trained on private data
 )
 
 
 class AddedPeer(LocalPeer):
     """This peer's state in one added job. It stores its values under a prefix for that job."""
 
-    # Longer than in the first job: here a claim to a part of the data travels as a notice, which
-    # waits a little at each hop.
+    # The time until all members know which part of the data this peer has claimed. It is longer
+    # than in the first job, because here the claim is a notice, which waits a little at each hop.
     claim_spread_s = 2.0
 
     def __init__(self, group: AddedGroup, store: Store, first: LocalPeer) -> None:

@@ -42,7 +42,8 @@ class Members:
     # Members that do not train. Their models are not averaged, so no round waits for them.
     left_out: frozenset[str] = frozenset()
     ended: frozenset[str] = frozenset()  # members whose training scripts have ended
-    stalled: frozenset[str] = frozenset()  # members that make no progress
+    # Members that make no progress. Rounds first wait for one (STALLED), and then go on (SKIPPED).
+    stalled: frozenset[str] = frozenset()
     # Members that still compute features with the base, and join afterwards.
     preparing: frozenset[str] = frozenset()
     expected: frozenset[str] = frozenset()  # other members whose scripts will probably come
@@ -63,7 +64,7 @@ class Reports:
     # The members that have declined or withdrawn, with the kind of each withdrawal.
     withdrawals: Mapping[str, str] = field(default_factory=dict)
     ready: Set[str] = frozenset()
-    trained: Set[str] = frozenset()
+    trained: Set[str] = frozenset()  # the members that have trained in this run
     # The members that expect to run a script (`daemon.job.scripts.expected`).
     with_script: Set[str] = frozenset()
     # The members whose scripts had ended before this daemon started.
@@ -78,7 +79,7 @@ class Network:
     # The other live members that have a learner for this job, and are not blocked.
     other_learners: Set[str] = frozenset()
     older: frozenset[str] = frozenset()
-    # The members from which no notice of readiness can be expected.
+    # The members from which no notice of readiness can be expected, as in a large network.
     silent: Set[str] = frozenset()
 
 

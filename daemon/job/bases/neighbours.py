@@ -40,14 +40,15 @@ class FromNeighbours:
         }
         # The names of the files that are complete and have the right hash.
         self._checked: set[str] = set()
-        # By neighbour: how often it sent a slow piece, or a part of a wrong file.
+        # By neighbour: how often it sent a slow piece, or some bytes of a wrong file that had
+        # several senders. Neighbours with fewer setbacks are asked first.
         self._setbacks = Counter[str]()
         self.refused: dict[str, float] = {}  # when each neighbour was found to send wrong bytes
         self.answers: dict[str, str] = {}  # why each neighbour gave nothing in the last attempt
 
     @property
     def received(self) -> int:
-        """The bytes that are on the disk."""
+        """The number of bytes that are on the disk."""
         return sum(file.received for file in self._files.values())
 
     async def scan_disk(self) -> None:
@@ -72,6 +73,7 @@ class FromNeighbours:
                 # The check empties a wrong file, so this loop fetches it again.
                 if file.received == file.size:
                     await self._check(local, name)
+                    # Even a right file can show that `peer` sent wrong bytes for an earlier copy.
                     if name not in self._checked or self._is_refused(peer):
                         peer = ""
                     continue
@@ -118,7 +120,7 @@ class FromNeighbours:
         candidates = [
             peer
             for peer, link in overlay.links.items()
-            if link.version >= FIRST_VERSION
+            if link.version >= FIRST_VERSION  # older releases serve no bases
             and peer not in self.answers
             and not local.trust.blocks(peer)
         ]

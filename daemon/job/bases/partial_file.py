@@ -20,7 +20,7 @@ from pathlib import Path
 
 BLOCK_BYTES = 1 << 20
 EARLIER = ""  # stands for the unknown sender of the bytes from before a restart
-MAX_DOUBTED = 1000  # The maximum number of doubted ranges. Overflow rule: the oldest are forgotten.
+MAX_DOUBTED = 1000  # how many ranges of wrong copies are kept; overflow rule: forget the oldest
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +39,7 @@ class Checked:
 
     - `is_right`: whether the file has the expected hash.
     - `wrong`: the neighbours that have certainly sent wrong bytes.
-    - `doubted`: the neighbours that have sent parts of a wrong file, and so may have sent wrong
-      bytes.
+    - `doubted`: the senders of a wrong file that had several, so that any of them may be the cause.
     """
 
     is_right: bool

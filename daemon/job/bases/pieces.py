@@ -33,7 +33,7 @@ FIRST_VERSION = 18  # the first protocol version with bases
 PIECE_S = 1.0
 MIN_BYTES = 1 << 17
 MAX_BYTES = 1 << 22
-# After this time the next neighbour gets a piece, even if the last piece is not done.
+# After this time the next neighbour is served, even if the previous one's piece has not arrived.
 SERVING_S = 2 * PIECE_S
 # A neighbour that has not begun to send a piece after this time is given up.
 OFFER_S = 60.0
@@ -109,7 +109,7 @@ async def read_piece(file: Path, size: int, want: Want) -> Blob:
     except OSError:
         raise FetchFailed("it cannot read its copy") from None
     # The same piece always gets the same name, so that an interrupted transfer can resume over a
-    # new link.
+    # new link. `version`, `layout` and `weight` describe models, and stay empty.
     name = hashlib.sha256(f"{want.scope} {want.version} {length}".encode()).digest()[:16]
     return Blob(version=0, layout="", weight=0, data=data, name=name)
 
@@ -119,7 +119,7 @@ class PieceQueue:
 
     def __init__(self) -> None:
         self._queue = trio.StrictFIFOLock()
-        # The neighbour that is being served. The next one waits for `_done`, at most `_until`.
+        # The neighbour that is being served. The next one waits for `_done`, or the time `_until`.
         self._peer = ""
         self._until = float("-inf")
         self._done = trio.Event()
@@ -127,7 +127,7 @@ class PieceQueue:
     async def wait(self, peer: str) -> None:
         """Wait until a neighbour may get its piece."""
         # A neighbour does not confirm a piece. But it asks for the next one only when the last one
-        # has arrived, so that request ends its time.
+        # has arrived. So after that request, the next neighbour in the queue can be served.
         if peer == self._peer:
             self._done.set()
         async with self._queue:

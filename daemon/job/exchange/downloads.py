@@ -1,7 +1,6 @@
 """Downloads the newest models of several donors at once, as when this peer joins a run late.
 
-A download waits for a model while its bytes arrive, unless most other transfers are much faster. A
-donor that sends nothing is skipped, and a model with another layout is refused.
+A download waits for a model while its bytes arrive, unless most other transfers are much faster.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ class Donation:
 
 
 class ModelDownloads:
-    """Downloads the newest models of all `donors` at the same time."""
+    """One attempt to download the models of the `donors`."""
 
     def __init__(
         self,
@@ -70,7 +69,7 @@ class ModelDownloads:
     ) -> None:
         """Prepare the downloads.
 
-        - `layout`, `size_bytes`: what an offered model must have.
+        - `layout`, `size_bytes`: what an offered model must have. Others are refused (`Unfit`).
         - `rounds`: the job's number of rounds. A model that claims more rounds is refused.
         - `max_byzantine`: how many donors may be Byzantine, and delay on purpose.
         - `refuse`: counts a refused model against its sender.
@@ -122,6 +121,7 @@ class ModelDownloads:
                 if isinstance(error, Unfit):
                     self._refuse(peer, error.cause, str(error))
             else:
+                # An offer's `weight` is the sender's number of records.
                 self._donations[peer] = Donation(offer.version, offer.weight, model)
                 transfer.ended_s = trio.current_time()
         if peer not in self._donations:
@@ -134,6 +134,7 @@ class ModelDownloads:
             raise Unfit(WRONG_ROUND, f"a model of round {offer.version} of {self._rounds}")
 
     def _update_deadline(self) -> None:
+        """End the downloads if all have arrived, and soon if only Byzantine ones may be missing."""
         missing = len(self._transfers) - len(self._donations)
         if not missing:
             self._scope.cancel()
@@ -153,6 +154,7 @@ class ModelDownloads:
             durations = {
                 peer: transfer.duration_s(now) for peer, transfer in self._transfers.items()
             }
+            # A multiple of the median duration. The 0.0 allows no extra time for training steps.
             limit_s = max_duration_s(durations.values(), 0.0)
             if all(
                 peer in self._donations or durations[peer] > limit_s for peer in self._transfers

@@ -40,7 +40,11 @@ CHECK_S = 0.1
 
 
 class AsyncLags:
-    """The lag of this peer in an async job, and the weights that follow from its partners' lags."""
+    """This peer's lag (`own`), and the weights that follow from its partners' lags.
+
+    In each round, an idle peer tries `follow`. If that gives no row, or the peer is active, `weigh`
+    is used. A row's `earlier` has, for each sender, the own message that its delta subtracts.
+    """
 
     def __init__(self, local: LocalPeer, job: Job) -> None:
         self._local = local
@@ -91,7 +95,7 @@ class AsyncLags:
         lag.
         """
         local = self._local
-        began = trio.current_time() - trained.local_s
+        began = trio.current_time() - trained.local_s  # the round began before its local work
         while self.is_idle and not (local.pause or trained.is_run_over()):
             rounds_s = [
                 local.view.work_s(peer)
@@ -100,7 +104,7 @@ class AsyncLags:
                 and state.life is State.TRAINING
                 and newest_lag(local, peer) < self.own
             ]
-            # `work_s` is 0 for a silent partner. Without any known duration, do not wait.
+            # `work_s` is how long a partner's round takes; 0 if it is silent. If all are, go on.
             left_s = began + min(filter(None, rounds_s), default=0.0) - trio.current_time()
             if left_s <= 0:
                 return
@@ -117,8 +121,8 @@ class AsyncLags:
         senders = [peer for peer in row.weights if peer not in self.ignored]
         if not any(self._lags.get(peer, 0) < self.own for peer in senders):
             return None
-        # The learner adds weight × (message − `earlier`). With this peer's newest message as
-        # `earlier`, and weights that add up to 1, the result is the senders' mean.
+        # Each delta subtracts this peer's newest message, and the weights add up to 1. So the
+        # result is the senders' mean.
         row = replace(row, earlier=dict.fromkeys(row.weights, newest))
         return row.mean_of(senders, with_own=False)
 
@@ -136,7 +140,7 @@ class AsyncLags:
             elif self._lags.get(peer) and not self.is_idle:
                 previous = self._previous.get(peer)
                 self._previous[peer] = own_messages[peer]
-                if previous is None:  # their first exchange
+                if previous is None:  # their first exchange: no own message lacks the same steps
                     weights[peer] = 0.0
                 elif self._local.view.work_s(peer) >= MIN_ROUND_FRACTION * round_s:
                     own_messages[peer] = previous

@@ -30,8 +30,8 @@ from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer
 
 PROBE = "probe"  # a probe is requested under the stream name "probe SIZE", with its size in bytes
-STATE = "state"  # the stream of `joint_states`
-# The messages that a job with a plan sends in addition.
+STATE = "state"  # the stream from which an entrant fetches the joint model (`joint_states`)
+# The streams and notes that may leave this peer only in a job with a plan.
 PLANNING = AllowedMessages(streams=(PROBE, STATE), notes=(Conditions,))
 KEPT = 3  # the number of transfers whose median is the rate
 # The first probe has FIRST_PROBE_BYTES. Each further probe is GROWTH times as large, until a probe
@@ -57,7 +57,7 @@ class _Line:
 
 
 class LineRates:
-    """The rates of one run, in bytes a second."""
+    """The rates of one run."""
 
     def __init__(self, overlay: Group, *, run: str, message_bytes: int) -> None:
         """`message_bytes` is the size of a whole message."""
@@ -72,7 +72,7 @@ class LineRates:
         return {peer: median(self._lines[peer].rates) for peer in peers if peer in self._lines}
 
     def add(self, peer: str, size_bytes: int, duration_s: float) -> None:
-        """Record a transfer. A peer's first transfer fills all KEPT places of its median."""
+        """Record a transfer. A peer's first one counts KEPT times, as the start of its median."""
         rate = max(1.0, size_bytes / max(duration_s, SHORTEST_S))  # a message may be empty
         line = self._lines.setdefault(peer, _Line(deque([rate] * KEPT, maxlen=KEPT)))
         known_rate = median(line.rates)
@@ -80,7 +80,8 @@ class LineRates:
         # A short transfer that is faster than the known rate may only have used the line's burst.
         is_burst = duration_s < PROBE_S and rate > known_rate
         if is_whole:
-            # A whole message shows the true rate, and so whether recorded bursts have misled.
+            # A whole message shows the true rate. If that is below half the known rate, the
+            # recorded bursts have misled, so ignore more of them from now on.
             have_bursts_counted = line.bursts > line.ignored_bursts
             if have_bursts_counted and 2 * rate < known_rate:
                 line.ignored_bursts = 2 * line.ignored_bursts or FIRST_IGNORED_BURSTS
@@ -107,7 +108,7 @@ class LineRates:
         size = stream.removeprefix(f"{PROBE} ")
         if not size.isdecimal() or len(size) > 10 or int(size) > self._max_probe_bytes:
             raise FetchFailed(f"there is no stream {stream[:20]!r}")
-        return Blob(0, "", 0, bytes(int(size)))
+        return Blob(0, "", 0, bytes(int(size)))  # zeros, without a round, a layout or a weight
 
     async def _probe(self, peer: str) -> None:
         """Download probes of growing size from a peer, and record the rate of the last probe."""

@@ -27,11 +27,11 @@ class PartnerNotes:
         self._local = local
         self._rounds = rounds
         self.newest: dict[str, Conditions] = {}
-        self.impossible: set[str] = set()  # the senders whose newest note is ignored
+        self.impossible: set[str] = set()  # the senders whose newest note has an impossible round
         # Notes whose senders are gone, or have sent one for a later exchange. They still count for
         # their own exchange, because other partners may have planned it with them.
         self._earlier: dict[str, Conditions] = {}
-        # The members that are known to plan: they have sent a note since their last restart.
+        # The members that are known to use a plan: they have sent a note since their last restart.
         self.with_plan: set[str] = set()
         self._recent_senders: set[str] = set()
         for peer in local.view.states():
@@ -86,7 +86,9 @@ class PartnerNotes:
         return self.newest[peer].round if peer in self.newest else 0
 
     def of_exchange(self, number: int) -> dict[str, Conditions]:
-        """Return all notes for an exchange, also of members that have stopped since."""
+        """Return all notes for an exchange, also of members that have stopped since. Members that
+        are blocked or outside a closed study are ignored.
+        """
         return {
             peer: note
             for peer, note in (*self._earlier.items(), *self.newest.items())
@@ -102,7 +104,7 @@ class PartnerNotes:
 
 
 def state_in(note: Conditions, members: Collection[str]) -> MemberState:
-    """Read a note, which names the `members` only by the beginnings of their ids."""
+    """Convert a note to the planner's input. Expand its shortened ids to those of the `members`."""
     ids = {short(member): member for member in members}
 
     def by_id(values: Mapping[str, T]) -> dict[str, T]:
@@ -119,7 +121,8 @@ def state_in(note: Conditions, members: Collection[str]) -> MemberState:
         Owner(note.steps_s, note.work_s, whole_work_s=note.whole_work_s),
         by_id(note.rates),
         note.lacks_kernels,
-        # A partner that this peer does not know stays in the list, so that all compare the same.
+        # An unknown partner keeps its short id. If it were dropped, this peer could find two sets
+        # equal that differ at other peers.
         frozenset(ids.get(name, name) for name in note.partners),
         frozenset(ids.get(name, name) for name in note.refused),
         Witness(note.max_s, note.min_rate),

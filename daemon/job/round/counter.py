@@ -46,9 +46,9 @@ class RoundCounter:
             rounds=self._rounds,
         )
         position.had_partners = had_partners
-        # How often the current round has been repeated without partners. If the exchange is all or
-        # nothing, the history has a round twice only after a return to a checkpoint. That is no
-        # repeat.
+        # How often this peer has trained the current round again while it was cut off. If the
+        # exchange is all or nothing, the history has a round twice only after a return to a
+        # checkpoint, so it shows no such rounds.
         self.repeats = 0 if exchange.is_all_or_nothing else repeats(history)
 
     @staticmethod
@@ -73,8 +73,9 @@ class RoundCounter:
     def partners(self) -> tuple[str, ...]:
         """Return the neighbours that train this run with this peer.
 
-        In async mode, a peer that was cut off leaves out the neighbours that are ahead, because it
-        first has to jump to their round.
+        In a sync job (`lockstep`), they may be at most `lead` rounds ahead or behind. An async job
+        has no such limit. But there a peer that was cut off leaves out the neighbours that are
+        ahead, because it first has to jump to their round.
         """
         local = self._local
         exchange = self._exchange
@@ -100,8 +101,9 @@ class RoundCounter:
         # A peer that has never trained with others does not wait for them.
         if partners or not self._position.had_partners:
             return True
-        # A peer without partners is not cut off if it skips a stalled neighbour, or if a neighbour
-        # has completed this round already. Its round then counts, unless it has to jump anyway.
+        # A peer without partners is not cut off if it skips a stalled neighbour whose model it
+        # could mix (`fits`), or if a neighbour has completed this round already. Its round then
+        # counts, unless it has to jump anyway.
         skips_partner = any(
             state.run == own_state.run and state.state == STALLED and own_state.fits(state)
             for state in view.states().values()
@@ -119,20 +121,23 @@ class RoundCounter:
             self.repeats += 1
 
     def continue_at(self, number: int) -> None:
-        """Continue after round `number`, which other peers have completed."""
+        """Continue after round `number` once this peer has caught up: end the repeated rounds, and
+        tell the exchange that the model is new.
+        """
         self.end_round(number, counts=True)
         self._exchange.on_model_replaced()
 
     def jump_to(self, number: int) -> None:
-        """Take `number` as the last complete round. The count of repeated rounds stays."""
+        """Set only the round's number, as while another peer's model is loaded. `repeats` stays."""
         self._position.round = number
 
     def follow(self, followed: str, *, at_least: int = 0) -> int:
         """Jump to a neighbour's round, or to `at_least` if that is later. Returns the new round."""
         view = self._local.view
         self.jump_to(max(at_least, view.round_of(followed)))
-        # This peer is on that neighbour's side of a network split now, so it takes over that side's
-        # size (`company`). With its earlier size, it could jump back and forth for ever.
+        # After a network split, the number of peers on each side decides which side jumps. This
+        # peer has changed sides, so it takes the neighbour's number (`company`). With its earlier
+        # one, it could jump back and forth for ever.
         if (state := view.state(followed)) is not None and state.company:
             # A side cannot be larger than the member table, which includes members that have gone.
             member_count = len(self._local.overlay.members.members())
@@ -144,8 +149,8 @@ class RoundCounter:
         self._position.earlier = earlier
 
     def update_group_size(self, partners: Sequence[str], round_s: float) -> None:
-        """Update the mean number of peers that train together with this one, and record if it has
-        had partners in this run."""
+        """Update the moving average of the number of peers on this side of a network split, if any.
+        Also store that this run has had partners, so that a restart does not forget it."""
         local = self._local
         position = self._position
         position.group_size = size_after(position.group_size, local.trainers.count(), round_s)

@@ -97,7 +97,9 @@ class MemberApprovals:
         return self.named is None
 
     def begin_run(self, run: str, smallest: int, *, otherwise: Stored | None = None) -> None:
-        """Load a run's stored approval, or else use `otherwise`, or else an open approval."""
+        """Load a run's stored approval. Without one, use `otherwise`, which is inherited from an
+        earlier version, or else begin an open approval.
+        """
         self._run = run
         self._smallest = smallest
         self.not_training = frozenset()
@@ -130,8 +132,8 @@ class MemberApprovals:
 
 
 def able_to_sum(group: Group) -> frozenset[str]:
-    """Return the live members that train, including this peer, except those whose release is known
-    to have no secure aggregation.
+    """Return the live members of a job's `group` that train, including this peer. Members are left
+    out if their release has no secure aggregation, or cannot link with this one.
     """
     older = {peer for peer in group.links if group.version_of(peer) < SUMS_SINCE}
     older |= {conflict.peer for conflict in group.version_conflicts()}
@@ -150,4 +152,4 @@ def approval_entry(run: str, members: Iterable[str] | None, origin: str) -> dict
 
 
 def _key(run: str) -> str:
-    return f"circle {run}"  # as 0.2.0 stores it
+    return f"circle {run}"  # release 0.2.0 has stored approvals under this name

@@ -2,13 +2,13 @@
 
 Members that call with the same key first agree on a sum group, and then add up their tensors. These
 fields occur in several notes:
-- `key`: a digest of the caller's key.
+- `key`: a digest of the key, a name that the callers choose.
 - `number`: how many means have been computed for this key before.
 - `layout`: the digest of the layout of the sender's tensors.
 
-The agreement reuses `GroupTerms`, `SumState` and `Ready` of `daemon.job.state.sum_notes`. Here,
-`Ready` has exactly two `exponents`: in a masked call, the sender's floats are below 2**exponents[0]
-in magnitude, and its integers below 2**exponents[1].
+The agreement reuses the notes of secure aggregation (`sum_notes`). Here, `Ready` has exactly two
+`exponents`: with masks, the sender's floats are below 2**exponents[0] in magnitude, and its
+integers below 2**exponents[1].
 """
 
 from __future__ import annotations
@@ -28,12 +28,14 @@ MAX_NAMED = 64  # the most ids in `Named`
 Digest = Annotated[str, msgspec.Meta(max_length=32)]
 Number = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
 PeerId = Annotated[str, msgspec.Meta(max_length=64)]
-# The only members that the sender's call admits, and that may fetch the mean. None admits all.
+# The members that the sender *admits*: only they may be in its mean, or fetch it. None admits all.
 Named = Annotated[tuple[PeerId, ...], msgspec.Meta(max_length=MAX_NAMED)] | None
 
 
 class AverageStep(Packed, frozen=True, tag="average"):
-    """Wraps a `note` of the agreement. `peers` is read only with a `GroupTerms`."""
+    """Wraps a `note` of the agreement: the sender's conditions for a group (`GroupTerms`), or how
+    far it has got (`SumState`). `peers` is read only with the former.
+    """
 
     key: Digest
     number: Number
@@ -59,7 +61,7 @@ class AverageAgain(Packed, frozen=True, tag="average again"):
     later `SumState` withdraws the offer.
 
     - `group`: a digest of the ids of these members.
-    - `session`: a random number, as in `GroupTerms`.
+    - `session`: the random number that the sender's `GroupTerms` would have.
     - `smallest`: the sender's minimum number of members in the mean.
     - `ready`: the sender's public key, weight and value range for the sum.
     """
