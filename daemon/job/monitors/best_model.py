@@ -7,8 +7,8 @@ Its `chosen_on` says on which records it was chosen: OTHER where possible, and S
 computes the metric or an earlier release has chosen it.
 
 Rules kept here:
-- if there are too few held-out records to split, no best model is chosen (`Choice`);
-- a run keeps the `chosen_on` of its first best model, so that scores compare;
+- if there are too few held-out records to split, no best model is chosen;
+- a run keeps the `chosen_on` of its first best model, so that its scores are comparable;
 - when the data have changed, the choice begins anew. The earlier file is set aside, not deleted;
 - a script's finished run keeps its best model, even if the script then evaluates in another way.
 """
@@ -48,6 +48,7 @@ class BestModel:
         (`training.best_by`).
         """
         self._by = by
+        # Scores each round by that metric. Its `on` is the `chosen_on` of the last evaluation.
         self._choice = Choice(by)
         self._local = local
         self._learner = learner
@@ -87,7 +88,7 @@ class BestModel:
         best_score = None if best is None else best["score"]
         if best_score is not None and score <= best_score:
             return
-        # Only a script's run that has ended has an outcome (see the last rule above).
+        # `outcome_of` returns None unless this is a script's run that has ended.
         outcome = outcome_of(self._local.store, progress.run)
         if outcome is not None and outcome.has_final_model:
             return
@@ -113,7 +114,7 @@ class BestModel:
         self, result: RoundResult, exported: Figures | None, *, score: float, chosen_on: str
     ) -> None:
         """Show the new best model in the status, and store its metrics. `exported` is the
-        evaluation that its file has, with the metrics under the key "figures".
+        evaluation that was saved in its file, with the metrics under the key "figures".
         """
         progress = self._local.progress
         # A script without an evaluation is judged by a metric that its training steps report.
@@ -143,6 +144,7 @@ class BestModel:
             reported=evaluation.figures or None,
             evaluation=evaluation,
         )
+        # `with_halves` adds the metrics on the choosing and the reporting half.
         await self.see(result.with_halves(self._by))
 
     def _fail(self, error: Exception) -> None:

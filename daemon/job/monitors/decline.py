@@ -3,8 +3,7 @@
 A single evaluation says little. So the means of WINDOW successive evaluations are compared, and a
 drop counts only if it is larger than chance. What the last rounds are compared with depends on
 `chosen_on`:
-- OTHER: the rounds that were best on the half that chooses. The comparison uses the half that
-  reports;
+- OTHER: the rounds that were best on the choosing half. The comparison uses the reporting half;
 - SAME: the rounds that were best on all records, because these cannot be split;
 - NOT_CHOSEN: the mean of all earlier rounds, because there are too few records to choose.
 """
@@ -32,9 +31,7 @@ MIN_RISE = 0.1  # without an accuracy, the loss must rise by this fraction
 
 
 class _Evaluation(NamedTuple):
-    """An evaluation's accuracy or negative loss, on the half of the records that chooses, and on
-    the half that reports.
-    """
+    """An evaluation's accuracy or negative loss, on each half of the held-out records."""
 
     round: int
     choosing: float
@@ -59,11 +56,12 @@ class Decline:
 
     def add(self, result: RoundResult) -> Verdict:
         """Check a round's evaluation. The verdict has a warning while the last evaluations are
-        worse than earlier evaluations.
+        worse than earlier ones. NO_MESSAGE ends the warning, and an empty verdict leaves it as is.
         """
         # For a script that returns only numbers, this is the only count of records.
         if result.evaluation is not None:
             self._samples = max(self._samples, result.evaluation.counted)
+        # Without halves, the metrics on all records stand for both.
         reporting = result.reporting or {
             "accuracy": result.accuracy_after,
             "loss": result.test_loss,
@@ -96,7 +94,7 @@ class Decline:
 
     def _warning(self, now: float, reporting: Mapping[str, float | None]) -> Message:
         """Return a warning if the recent mean `now` is clearly worse than before; otherwise an
-        empty message. `reporting` has the newest metrics on the records that report.
+        empty message. `reporting` has the newest metrics on the reporting half.
         """
         # `earlier_text` keeps a gap, {}, for `before`, whose format depends on the metric.
         before = self._best.reporting

@@ -1,16 +1,14 @@
 """Ends a run early when no peer's model gets better (early stopping, `training.patience`).
 
-Theory of operation. Each peer watches the metric `training.best_by`, usually the loss, on the half
-of its held-out records that chooses. When the best value is `patience` rounds old, the peer
-proposes a last round in a notice: a few rounds later, so that the notice arrives in time. When
-every training peer has made a proposal, the latest of the proposed rounds becomes the last round
-for all.
+Theory of operation. Each peer watches the metric `training.best_by`, usually the loss, on its
+choosing half. When the best value is `patience` rounds old, the peer proposes a last round in a
+notice: a few rounds later, so that the notice arrives in time. When every training peer has made a
+proposal, the latest of the proposed rounds becomes the last round for all.
 
 Rules kept here:
 - a peer whose model improves again withdraws its proposal, unless the last round is decided;
-- a peer whose held-out records are too few to choose, or fewer than its owner requires for shared
-  metrics, *abstains*: it leaves the decision to the others. If all peers abstain, the job trains
-  all its rounds;
+- a peer whose held-out records are too few to split, or below its threshold for small cells,
+  *abstains*: it leaves the decision to the others. If all abstain, the job trains all its rounds;
 - all proposals are stored, so that a peer does not continue training after a restart.
 """
 
@@ -46,7 +44,7 @@ class Patience:
         self._local = local
         self._progress = local.progress
         self._patience_rounds = settings.patience
-        self._choice = Choice(settings.best_by)
+        self._choice = Choice(settings.best_by)  # scores each round; higher is better
         self._begin("" if can_evaluate or not settings.patience else "no records are held out")
 
     def _begin(self, why_off: str) -> None:
@@ -66,8 +64,8 @@ class Patience:
         if not self._patience_rounds:
             return Verdict()
         # Begin anew if the scores now come from other records, or if the reason to abstain has
-        # changed. A round without metrics on the choosing half (None) says nothing about that
-        # reason.
+        # changed. `result.choosing` has the metrics on the choosing half. It is None if the round
+        # was not evaluated in halves, which gives no new reason to abstain.
         has_choice_changed = choice.see(result)
         why_off = self._why_off if result.choosing is None else self._why_abstain(result.choosing)
         if has_choice_changed or why_off != self._why_off:
@@ -96,11 +94,12 @@ class Patience:
     def _why_abstain(self, choosing: Mapping[str, float | None]) -> str:
         """Say why this peer must abstain, or '' if it need not.
 
-        A proposal goes to all peers and reveals something about the records, so the limits for
-        shared metrics apply.
+        A proposal goes to all peers and reveals something about the records. So the threshold for
+        small cells applies, which `why_withheld` checks.
         """
         if not choosing:
             return "too few records are held out to choose"
+        # None is a metric that is undefined on these records. A missing one is a script's own.
         if choosing.get(self._choice.name, 0.0) is None:
             return f"the records that choose have no {self._choice.name}"
         # The groups of records behind the metric, one for each person.
@@ -136,7 +135,7 @@ class EarlyEnd:
         members = self._local.overlay.members
         proposals = self._notices.read(END, local.progress.run)
         trainers = {entry.peer_id for entry in members.live() if entry.learner}
-        trainers -= local.members.left_out
+        trainers -= local.members.left_out  # these do not train now, so do not wait for them
         if local.overlay.my_id not in proposals or not trainers <= proposals.keys():
             return 0
         # ABSTAINS is below every proposed round, so it is the maximum only if all peers abstain.

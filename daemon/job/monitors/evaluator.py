@@ -28,22 +28,27 @@ from learner.protocol.messages import (
     LocalDone,
 )
 
-# A neighbour is named as harmful only after this many comparisons.
+# A neighbour is named as harmful only after it was judged in this many rounds.
 MIN_COMPARISONS = 5
 
 
 class Evaluator:
-    """The evaluations of one run."""
+    """The evaluations of one run.
+
+    An evaluation always measures the mixed model. With *comparisons*, it also measures the unmixed
+    model, and may judge a partner. Scripts get comparisons only if there is time for them.
+    """
 
     def __init__(
         self, local: LocalPeer, learner: Learner, job: Job, configured: Configured
     ) -> None:
         self._local = local
         self._learner = learner
+        # The schedule. It uses the times of training and evaluating to say when one is due.
         self._evaluations = Evaluations(job.training, configured.test_samples, trio.current_time())
         self._trains_script = job.trains_script
         self._is_due = False
-        self._compares = False  # whether this round's evaluation has comparisons (`evaluations`)
+        self._compares = False  # whether this round's evaluation has comparisons
         self._is_judging = False  # whether a neighbour is judged in this round
         # This round's evaluations, before and after the mixing.
         self._before: Evaluated | None = None
@@ -106,6 +111,7 @@ class Evaluator:
             if judged.peer:
                 self._local.influence[judged.peer] = judged
         now = trio.current_time()
+        # A script's comparisons are optional, so the schedule gets their time separately.
         if self._trains_script and self._compares:
             self._evaluations.took(self._after.seconds, now, comparisons_s=comparisons_s)
         else:

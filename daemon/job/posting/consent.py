@@ -1,7 +1,7 @@
 """Decides about which jobs an owner is asked, and which later jobs an approval covers. No I/O.
 
 Rules kept here:
-- another member's job that would train on this owner's private data waits for the owner's approval
+- another member's job that would train on this owner's own records waits for the owner's approval
   (`learner.approve`), and so does every job that contains code or needs a base;
 - the same job again needs no second approval, unless it is private and has spent some of its ε. Nor
   does a job for scripts that differs only by using dpsgd in place of scaffold, because it sends
@@ -53,23 +53,22 @@ class Approval:
 
     def extends_to(self, posted: PostedJob) -> bool:
         """Whether a later run is approved too: it has the same job, or one of the approved kind."""
-        if self.lowered_for and asked_threshold(posted.job):
+        if self.lowered_for and asked_threshold(posted.job):  # it asks for a lower threshold again
             return False
         # A private job would spend more ε. If it has spent none so far, `moved_to` covers it.
         if not posted.job.privacy.active and self.is_for_same_job(posted):
             return True
         if not self.covers_later_jobs:
             return False
-        # Compute the kind again: the stored digest is outdated once a release adds a setting.
+        # Compute the kind again: the stored `kind` is outdated once a release adds a setting.
         approved = self.job
         return approved is not None and kind_of(approved) == kind_of(posted.job)
 
     def is_for_same_job(self, posted: PostedJob) -> bool:
-        """Whether a posted job counts as the approved one. It may leave out sites, have dpsgd in
-        place of scaffold, or be another run of the same script and config.
+        """Whether a posted job counts as the approved one, by the rules above.
 
-        Leaving out sites (`study.without`) needs no new approval, because the owner has approved
-        training with as few as `training.min_peers`."""
+        It may also leave out sites (`study.without`), because the owner has approved training with
+        as few as `training.min_peers`."""
         if posted.text == self.text:
             return True
         left_out = posted.job.study.without
@@ -78,6 +77,7 @@ class Approval:
         approved = self.job
         if approved is None:
             return False
+        # A fallback is the same job with dpsgd.
         if is_fallback(posted.job, approved) or _is_other_run(posted.job, approved):
             return True
         if not left_out:
@@ -108,9 +108,9 @@ def _is_other_run(job: Job, approved: Job) -> bool:
 
 
 def kind_of(job: Job) -> str:
-    """Hash the settings that an owner decides on: model, data, privacy and any totals.
-
-    Jobs with the same hash are of the same "kind", and one approval can cover them all."""
+    """Return a job's *kind*: a digest of the settings that an owner decides on. A standing approval
+    covers all jobs of one kind.
+    """
     table = as_table(job)
     decisive_settings = [table[key] for key in ("model", "data", "privacy")]
     if has_totals(job):
@@ -126,8 +126,8 @@ def smallest_group(job: Job) -> int:
 def why_asked(job: Job, *, approve: str, private_data: str) -> str:
     """Return why the owner must be asked before another member's job runs here, or ''.
 
-    `approve` is the setting learner.approve. `private_data` is the source of the private data that
-    the job would use, or ''."""
+    `approve` is the setting learner.approve. `private_data` is the job's data source here, or '' if
+    that is public or gossipd reads none."""
     if job.brings_code:
         return f"the job {job.name} brings code that would run on this machine"
     if approve == "never":

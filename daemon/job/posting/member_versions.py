@@ -1,14 +1,13 @@
-"""Tracks which version of gossipd each member runs, so that owners learn who has to upgrade.
+"""Tracks which release of gossipd each member runs, so that owners learn who has to upgrade.
 
 There are two sources. Each member announces its release, such as "0.3.0", in a signed notice on the
 topic PROGRAM. And a link shows the neighbour's protocol version, such as 19.
 
 Rules kept here:
 - a notice names the incarnation of its member. It is ignored once the member has a higher
-  incarnation, because the member may have been downgraded to a release that does not send its
-  version;
-- the releases before protocol version 18 do not send their version, and were all called 0.1.0.
-  Only a link shows their protocol version, which is remembered for the member's incarnation;
+  incarnation, because the member may have been downgraded to a release that sends no such notice;
+- the releases before protocol version 18 send none, and were all called 0.1.0. Only a link shows
+  their protocol version, which is remembered for the member's incarnation;
 - a notice is ignored unless its text is a release and an incarnation, such as "0.3.0 7".
 """
 
@@ -28,7 +27,7 @@ from learner.job.sections.study import STUDIES_SINCE
 
 ANNOUNCED_SINCE = 18  # the first protocol version whose members announce their release
 EARLIER_RELEASES = "0.1.0"
-# The protocol version of each release that tells its version, the oldest first.
+# The protocol version of each release since ANNOUNCED_SINCE, the oldest first.
 PROTOCOLS = {"0.2.0": 18, "0.3.0": 19, "0.4.0": 20, "0.5.0": 21, "0.6.0": 22, "0.7.0": 23}
 # A member that has not announced its release within this time is assumed to be too old to do so.
 # It is a guess at how long a notice travels through a busy network.
@@ -36,7 +35,7 @@ SILENT_S = 30.0
 
 
 class MemberVersions:
-    """The versions of the members' programs."""
+    """The members' releases and protocol versions."""
 
     def __init__(
         self, local: LocalPeer, notices: Notices, touch: Callable[[], None] | None = None
@@ -46,7 +45,7 @@ class MemberVersions:
         self._notices = notices
         self._touch = touch or local.touch
         self.older = frozenset[str]()  # the members whose releases are too old for studies
-        # By member id: the Trio time from which a silent member counts as an earlier release.
+        # By member id: the Trio time from which a `silent` member is taken to be `older`.
         self._silent_until: dict[str, float] = {}
         # By member id: (incarnation, protocol version) at the last link, if below ANNOUNCED_SINCE.
         self._older_links: dict[str, tuple[int, int]] = {}
@@ -71,10 +70,11 @@ class MemberVersions:
         return protocols | self._link_protocols()
 
     def silent(self) -> set[str]:
-        """Return the live members whose version is unknown. They run an earlier release, are linked
+        """Return the live members whose release is unknown. They run an earlier release, are linked
         only to such members, or have just joined."""
         members = self._local.overlay.members
-        if members.live_count > MAX_PROGRAMS:  # no releases are forwarded, so silence says nothing
+        # In so large a network, these notices reach only neighbours, so silence says nothing.
+        if members.live_count > MAX_PROGRAMS:
             return set()
         live = {entry.peer_id for entry in members.live()}
         return live - self.known().keys() - self._link_protocols().keys()
@@ -130,7 +130,7 @@ class MemberVersions:
         return next_deadline
 
     async def announce(self) -> None:
-        """Tell the others this peer's version in each incarnation, until cancelled.
+        """Tell the others this peer's release in each incarnation, until cancelled.
 
         Also keeps `older` up to date."""
         overlay = self._local.overlay

@@ -78,6 +78,7 @@ class MemberWatch:
             reason_codes=notices.read(REASON, run),
             withdrawals=local.progress.withdrawals,
             ready={peer for peer, flags in notices.read(READY, run).items() if flags.is_ready},
+            # A member sends a statement once it has trained in the run.
             trained={notice.peer for notice in notices.about(STATEMENT.name, run)},
             with_script=notices.read(SCRIPT).keys() if job.trains_script else frozenset(),
             ended_before=self._ended_before(run) if remembers_ended else frozenset(),
@@ -96,9 +97,9 @@ class MemberWatch:
     def _silent(self, job: Job) -> frozenset[str]:
         """Return the members from which no notice on READY can be expected.
 
-        In a large network, that is all members. Otherwise it is the members that run older
-        releases. Members that should be this peer's neighbours are never included, because they
-        report over their links.
+        In a large network that is all members, because only a study's sites send it there.
+        Otherwise it is the members with older releases. Members that should be this peer's
+        neighbours are never included, because they report over their links.
         """
         overlay = self._local.overlay
         is_study = bool(job.study.sites)

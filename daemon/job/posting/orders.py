@@ -1,13 +1,13 @@
-"""Orders to all peers: pause a job, stop it, resume it, remove it, or end it with one model.
+"""Gives and obeys orders, including the order to end a run with the merge.
 
 Each peer copies the newest valid order into its `LocalPeer`, where the training tasks read it.
 
 Rules kept here:
-- every member that may submit jobs may give orders, and the newest order counts, with the
-  exceptions of `notice_forms`;
+- the newest order counts. But an unbound order cannot lift a bound stop or removal, because a
+  member may have copied it from another job (`notice_forms`);
 - an order is for one run. An owner's local pause or stop applies independently of it;
-- the final merge is sent as an order, because peers of earlier versions would refuse a job that has
-  it as a setting. They finish without the merge.
+- the merge is an order, because earlier releases would refuse a job that has it as a setting. They
+  finish without the merge.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ log = logging.getLogger("gossipd.train")
 
 
 class Orders:
-    """Gives and applies the orders for the current run."""
+    """The orders for the current run. `authors` says why a member may not give any."""
 
     def __init__(self, local: LocalPeer, notices: Notices, authors: Authors) -> None:
         self._local = local
@@ -52,7 +52,7 @@ class Orders:
         self.obey()
 
     def merge(self) -> None:
-        """Order all peers to end the current run with the merge."""
+        """Give the order to merge. It has its own topic, so a later order does not replace it."""
         self._notices.publish(MERGE, "end", run=self._local.progress.run, at_once=True)
         self.obey()
 
@@ -92,7 +92,7 @@ class Orders:
 
     def was_removed_by_revoked(self) -> bool:
         """Whether the newest order was to remove the job, and its sender had the right to give
-        orders but has been revoked since.
+        orders but has been revoked since. `is_removed` ignores such an order.
         """
         valid_order = self._newest_valid()
         for notice in self._notices.of_revoked(ORDER.name):

@@ -23,7 +23,7 @@ class OwnerLimits:
     """The owner can change these while the daemon runs."""
 
     allowed: frozenset[str]  # the code, files and downloads of this machine that jobs may use
-    source: str  # this peer's own data source, or ''; it replaces the job's, which needs no check
+    source: str  # this peer's own data source, or ''; with one, the job's is not used or checked
     only_private: bool  # refuse jobs without differential privacy (privacy.require)
     only_masked: bool  # refuse jobs without secure aggregation (privacy.secure_aggregation)
     code: str  # whether to ask about a job that brings code, or refuse it (learner.code)
@@ -83,9 +83,9 @@ class OwnerLimits:
         )
 
     def refusal(self, job: Job) -> Message:
-        """Return why this peer does not run a job that came from the network; empty if it does.
-
-        Such a job can only use code and files that this peer's owner has allowed."""
+        """Check all limits for a job from the network. Returns the first reason to refuse it, or an
+        empty message.
+        """
         if reason := self.privacy_refusal(job) or self._size_refusal(job):
             return reason
         page_remedy = f"if you trust it, {ASK_OPERATOR} to allow it"
@@ -104,6 +104,7 @@ class OwnerLimits:
                 f"the job brings code along ({file_name}), and ",
                 page=f"the study brings its own program ({file_name}), and ",
             )
+        # `local_names` lists the code, files and downloads that the job would use on this machine.
         not_allowed = self.not_allowed(job.local_names(own_data=bool(self.source)))
         if not not_allowed:
             return NO_MESSAGE
@@ -115,7 +116,7 @@ class OwnerLimits:
         )
 
     def reason_code(self, job: Job) -> str:
-        """Return the code that tells other peers why this peer refuses a job."""
+        """Return the word that tells other peers why this peer refuses a job."""
         if _lacks_study(job):
             return FAILED
         if self._lacks_required_masking(job):
@@ -124,7 +125,7 @@ class OwnerLimits:
             return PRIVACY
         if self._size_refusal(job):
             return LARGE_BASE
-        return CODE
+        return CODE  # the job brings code, or uses names that are not `allowed`
 
 
 def _lacks_study(job: Job) -> bool:

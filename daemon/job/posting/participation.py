@@ -58,8 +58,8 @@ class Participation:
     def __init__(self, notices: Notices, members: Participants) -> None:
         self._notices = notices
         self._members = members
-        # Caches by job. `_cached_versions` are those of the notices and the member table from
-        # which they were computed.
+        # Caches by job. The notices and the member table each count their changes in a `version`,
+        # and `_cached_versions` has these counts as of the last update.
         self._announced: dict[str, dict[str, JobEntry]] = {}
         self._live_entries: dict[str, dict[str, JobEntry]] = {}
         self._cached_versions = (-1, -1)
@@ -117,7 +117,7 @@ class JobMembers:
 
     @property
     def live_count(self) -> int:
-        """How many members are alive or suspect, this peer included."""
+        """How many members are live, this peer included."""
         return self._table.live_count
 
     def is_live(self, peer: str) -> bool:
@@ -135,7 +135,7 @@ class JobMembers:
         return None if entry is None else _entry_in_job(entry, self._job_entries())
 
     def live(self) -> list[MemberEntry]:
-        """Return the alive and suspect members."""
+        """Return the entries of the live members."""
         job_entries = self._job_entries()
         return [_entry_in_job(entry, job_entries) for entry in self._table.live()]
 

@@ -25,7 +25,7 @@ class KnownExperiment(msgspec.Struct):
     """An experiment of which this peer has seen a run."""
 
     config: dict[str, Any]
-    template_digest: str = ""  # a hash of the template; '' unless this peer has led the experiment
+    template_digest: str = ""  # '' unless this peer was the experiment's leader
     versions: dict[str, list[str]] = {}  # by a run's name: the ids of its versions, oldest first
 
 
@@ -45,7 +45,7 @@ class Experiments:
             self._save()
 
     def on_corrected(self, assumed: Job, template: Job) -> None:
-        """Give the true `template` to the experiments that were led from an `assumed` one."""
+        """Record that the owner's `template` replaces one that the daemon had only `assumed`."""
         digest = template_digest(assumed)
         for number, known in self._known.items():
             if known.template_digest == digest:
@@ -75,8 +75,8 @@ class Experiments:
         return known.versions.get(experiment.run, [])
 
     def related_versions(self, job: Job, *, also: str = "") -> list[str] | None:
-        """Return the versions whose checkpoints matter to a run of `job`, plus the version `also`.
-        None means that all versions matter.
+        """Return the versions whose checkpoints a run of `job` may need: those of the same run, and
+        `also`. Returns None, for all versions, if the job belongs to no experiment.
 
         Reading only these checkpoints keeps the start of a run fast, however many runs a sweep has.
         """
@@ -97,6 +97,7 @@ class Experiments:
     def is_finished(self, version: str) -> bool:
         """Whether the version with this id has ended here, with a final model."""
         contribution = self._local.contribution
+        # The current version's tally is in memory, and the others are in the store.
         is_current = version == contribution.run
         tally = contribution.tally if is_current else read_tally(self._local.store, version)
         return tally is not None and tally.has_final_model
@@ -107,7 +108,7 @@ class Experiments:
 
     def led_before(self, config: Config, template: Job, *, after: int) -> int:
         """Return the number of the newest experiment that this peer has led with this config and
-        template. Returns 0 if there is none, or if its number is not above `after`.
+        template, or 0. Numbers up to `after` are ignored, because a fresh start was asked for then.
         """
         digest = template_digest(template)
         for number, known in self.newest_first():
@@ -117,7 +118,7 @@ class Experiments:
 
 
 def template_digest(template: Job) -> str:
-    """Hash the settings that decide the result of a run.
+    """Return a digest of the settings that decide the result of a run.
 
     Settings at their defaults are left out, so the digest stays the same when a release adds a
     setting.

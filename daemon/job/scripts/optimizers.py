@@ -6,7 +6,7 @@ compares its own settings with these, and announces only the settings that diffe
 
 Rules kept here:
 - a member whose optimizer agrees sends nothing. In a private job, a member that differs sends the
-  names of the settings, but not their values, which its owner may have fitted to the records;
+  names of the settings, but not their values, which its owner may have tuned on the records;
 - only settings that both optimizers have are compared, because releases of PyTorch add some;
 - a difference is a warning, not a refusal: owners may want it.
 """
@@ -27,7 +27,7 @@ from daemon.job.state.topics import DEFAULTS, OPTIMIZER
 from gossipd.printable import printable
 from learner.protocol.messages import ScriptTold, TellScript
 
-Settings = Mapping[str, str]  # as from `gossipd.script.hooks.optimizers.Optimizers.settings`
+Settings = Mapping[str, str]  # an optimizer's settings as texts, such as {"lr": "0.1"}
 
 # How often the script's settings are read again. Another script may replace the script between two
 # rounds, without any event.
@@ -61,7 +61,7 @@ class OptimizerCheck:
         self._is_private = posted.job.privacy.active
         self._own: Settings | None = None  # None while no script is attached
         self._asked_at = -math.inf
-        # The inputs of the last comparison: this script's settings, and the version of the notices.
+        # The inputs of the last comparison: this script's settings, and the notices' change count.
         self._compared: tuple[Settings | None, int] = (None, -1)
         self._warning = ""
 
@@ -85,7 +85,6 @@ class OptimizerCheck:
         return self._warning
 
     def _compare(self, own: Settings) -> str:
-        """Do the work of `warning`, with the settings of this peer's `own` script."""
         me = self._local.overlay.my_id
         leader = self._leader()
         by_member = {
@@ -111,7 +110,7 @@ class OptimizerCheck:
         """Return the leader's id.
 
         In a network without certificates, a job has no signer. The leader is then found as the only
-        member that sends a notice on the topic DEFAULTS.
+        member that announces the settings that gossipd has chosen, on the topic DEFAULTS.
         """
         announcers = (notice.peer for notice in self._notices.of_all(DEFAULTS.name, self._run))
         return self._signer or next(announcers, "")
@@ -135,7 +134,7 @@ def comparable(settings: Settings) -> Settings:
 
 
 def differences(settings: Settings, reference: Settings) -> Settings:
-    """Return the entries of `settings` for which the `reference` has a different value."""
+    """Return the entries of `settings` that differ from the leader's, which are `reference`."""
     return {name: value for name, value in settings.items() if reference.get(name, value) != value}
 
 

@@ -60,6 +60,7 @@ class SharedScores:
         outcome = local.run_table.outcome_of(run)
         scores = None
         reason = ""
+        # Scores name their model by `shared_sha256`, the digest of the weights that peers exchange.
         if self.is_allowed and outcome is not None and outcome.shared_sha256:
             metrics, reason = self._what_may_leave(job, outcome)
             if metrics:
@@ -76,20 +77,20 @@ class SharedScores:
         """Return the scores that may be shown, and the reason if there are none."""
         if job.privacy.active:
             return {}, PRIVATE
-        evaluated = outcome.last.get("figures", {})
+        evaluated = outcome.last.get("figures", {})  # the metrics of the final evaluation
         if not (names := list(outcome.scores)):
             return {}, NO_SCORES
         min_records = self._local.min_records
+        # The number of held-out groups of records, in all and in each class.
         groups, *class_counts = outcome.counts or (0,)
         for run_name, groups_before in self._shown_before():
             is_near = groups_before and 0 < abs(groups - groups_before) < min_records
             if run_name == job.experiment.run and is_near:
                 return {}, NEAR_COUNT.format(groups_before, groups, min_records)
-        # `why_withheld` needs enough records of each class, except for means over all records,
-        # which it knows by name. With two classes, even such a mean tells how rare one class is, so
-        # no name is passed.
-        # A metric that is not in `evaluated` comes from the script's `peer.report`, and its number
-        # of groups is unknown (0).
+        # `why_withheld` requires enough records of each class. By their names, it exempts the means
+        # over all records. With two classes, even such a mean tells how rare one class is, so pass
+        # no name. A metric outside `evaluated` comes from the script's `peer.report`, and its
+        # number of groups is unknown (0).
         objections = {
             name: why_withheld(
                 "" if len(class_counts) == 2 else name,

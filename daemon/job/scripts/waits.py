@@ -51,8 +51,8 @@ class ScriptWaits:
         self._is_stopped = is_stopped
 
     def now(self) -> str:
-        """Say why the current run does not let the script train now; '' if the job's state already
-        says everything.
+        """Tell a script that is attached to the current run why it cannot train now; '' if the
+        job's state already says everything.
         """
         progress = self._local.progress
         posted = self._board.posted
@@ -60,6 +60,7 @@ class ScriptWaits:
             return ""
         if interruption := self.interruption():
             return interruption
+        # A secure sum (`sums`) keeps its own list of the members for which it waits.
         awaited = {*progress.waits.awaited, *(progress.sums.awaited if progress.sums else ())}
         if progress.state is State.TRAINING and awaited:
             first_sentence = f"the round waits for {self._local.names_of(awaited)}"
@@ -90,7 +91,9 @@ class ScriptWaits:
         return ""
 
     def for_leader(self, finding: str) -> str:
-        """Extend the sentence `finding` by why the leader begins no run, and what would help."""
+        """Tell a script whose run the leader has not begun why that is, and what would help. The
+        text begins with the sentence `finding`.
+        """
         leader = self._leader()
         if interruption := self.interruption():
             return f"{finding}. Also, {interruption}"
@@ -149,6 +152,8 @@ class ScriptWaits:
         if code is not None:
             return f"{name} takes no part: {reasons.TEXTS[code]}"
         code = self._notices.read(REASON, local.progress.run).get(peer)
+        # A script that has not attached yet may be on its way. Its member then says STARTING, or is
+        # known to run a script and has not trained in this run (`with_coming_script`).
         if code in (None, reasons.NO_SCRIPT) and self._notices.read(SCRIPT).get(peer) == STARTING:
             return f"The script of {name} is still starting"
         if code is None or code == reasons.ENDED:
