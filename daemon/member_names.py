@@ -35,7 +35,7 @@ class KnownMember:
     name: str = ""
     host: str = ""  # the name without its port, if it has the default form host:port
     site: str = ""
-    state: str = ""  # '' if the member table has forgotten it
+    state: str = ""  # "alive" or its fate; '' if it is not in the member table
     is_revoked: bool = False
 
 
@@ -80,7 +80,7 @@ class MemberNames:
         if word in self._members:
             return word
 
-        if site_name(word).casefold() in self._sites:
+        if site_name(word).casefold() in self._sites:  # `site_name` normalizes spaces and accents
             matches = _preferred(self._certified_for(site_name(word)), applies_to)
         else:
             named = self._named(word)
@@ -112,7 +112,9 @@ class MemberNames:
         return prefix if matches == {peer} and prefix not in self._sites else peer
 
     def _certified_for(self, site: str) -> list[KnownMember]:
-        """Return the members that are certified for a site. Raises NameRefused if there is none."""
+        """Return the members that are certified for a site. Upper and lower case are ignored only
+        if no site matches exactly. Raises NameRefused if there is no such member.
+        """
         members = [member for member in self._members.values() if not member.is_revoked]
         exact = [member for member in members if member.site == site]
         if certified := exact or [m for m in members if m.site.casefold() == site.casefold()]:

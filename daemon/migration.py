@@ -4,9 +4,9 @@ The database's `user_version` is the version of the whole directory. Rules kept 
 - every release has a version of its own, even if it converts nothing. It may store jobs and
   checkpoints that the release before cannot read, so there must be a copy to go back to;
 - a directory of a later version is refused and not changed;
-- before the first step, a copy of the old data is kept (`storage.kept`);
-- every step can be repeated, and the version is written last. If the daemon is killed during a
-  migration, its next start completes it.
+- before the first step, a copy of the old data is kept (`daemon.storage.kept`);
+- every step can be repeated, and the version is written last. So the next start completes an
+  interrupted conversion.
 
 The versions:
 - 0: all directories before they had a version. A run's name contained the digest of its job as the
@@ -115,8 +115,8 @@ def _check_version(path: Path) -> None:
 
 
 def _rename_current_run(store: Store, data_dir: Path) -> None:
-    """Migrate from version 0 to 1. Earlier runs keep their names."""
-    if not (stored := store.get("job_offer")):
+    """Convert version 0 to 1. Earlier runs keep their names."""
+    if not (stored := store.get("job_offer")):  # the posted job
         return
     offer = read_offer(stored)
     run = run_name(offer.version, offer.text)
@@ -129,14 +129,15 @@ def _rename_current_run(store: Store, data_dir: Path) -> None:
 
 
 def _approve_current_run(store: Store) -> None:
-    """Migrate from version 1 to 2."""
+    """Convert version 1 to 2."""
     if stored := store.get("job_offer"):
         offer = read_offer(stored)
         store.put({"job_approved": run_name(offer.version, offer.text)})
 
 
 def _split_notices(store: Store) -> None:
-    """Migrate from version 2 to 3. If a notice already has a row, that row is kept."""
+    """Convert version 2 to 3. If a notice already has a row, that row is kept."""
+    # The first job's list has the key "notices", and an added job's "job ID notices".
     for key in [*store.keys_like("notices"), *store.keys_like("job * notices")]:
         job = "" if key == "notices" else key.split()[1]
         try:
@@ -156,8 +157,8 @@ def _old_name(run: str, names: Iterable[str]) -> str:
     """Return the name that the current `run` had in version 0; '' if it is already called `run`, or
     is not in `names`.
 
-    A name is the job's version and its digest, as in "3-1f…". Of several names with the same
-    version, the one with the highest digest was current.
+    A name is the job's version number and its digest, as in "3-1f…". Of several names with the same
+    number, the one with the highest digest was current.
     """
     version = run.partition("-")[0]
     same_version = [name for name in names if name.partition("-")[0] == version]

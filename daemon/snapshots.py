@@ -2,7 +2,7 @@
 
 Theory of operation. Nothing in the directory itself can show such a restore. But the other members
 keep what this peer has signed, and return it on each new link. Such a signed message is a job that
-this peer has submitted, or one of its binding notices, such as a withdrawal
+this peer has submitted, or one of a few kinds of notice, such as a withdrawal
 (`daemon.job.posting.own_notices`). If the store does not know one of them, the store must be older
 than that message. It is then treated like a restored backup (`daemon.storage.stale_state`).
 
@@ -41,13 +41,14 @@ from gossipd.system.files import remove
 log = logging.getLogger("gossipd")
 
 MARK_DUE = "mark_due"  # the store's key that is 'yes' while a change has no mark yet
+# The events for which the catalogue calls `mark_soon`.
 MARKED_EVENTS = ("invitation.made", "invitation.cancelled", "member.enrolled")
 # The pause after a mark of `mark_soon`. Each mark needs a later time than the last one, in whole
 # seconds, so faster marks would get times in the future.
 PAUSE_S = 1.0
 RETRY_S = 10.0  # the pause between two tries while the disk is full
-# This text does not advise an approval, because the notice of an earlier withdrawal may still be on
-# its way back.
+# This text does not advise the owner to approve the jobs again: the restore may have undone a
+# withdrawal whose notice has not come back yet.
 SET_BACK = (
     "another member has something that this peer signed on {day}, and that its data directory does"
     " not know. So the directory was set back, as by a snapshot, and counts as restored: tickets,"
@@ -58,7 +59,7 @@ SET_BACK = (
 
 
 class Snapshots:
-    """Sends the change marks and handles unknown signed messages, for all jobs (`Timeline`)."""
+    """Sends the change marks and handles unknown signed messages, for all jobs."""
 
     def __init__(
         self,
@@ -82,7 +83,7 @@ class Snapshots:
         self.count = 0  # how often the peer was set back since its start
 
     def mark(self) -> None:
-        """Send a mark to the other members after a change, at once if there is a link."""
+        """Send a change mark, at once if there is a link."""
         if not self._send_mark():
             self.mark_soon()
 
@@ -101,7 +102,8 @@ class Snapshots:
         """Publish a mark, and return whether that was possible."""
         first = self._jobs()[0]
         overlay = first.local.overlay
-        # Neighbours would treat a notice as forged if this peer's certificate is not valid.
+        # The signer `knows` this peer only if its certificate is valid. Otherwise, neighbours would
+        # treat the notice as forged.
         if not (overlay.links and overlay.signer.knows(overlay.members.me)):
             return False
         first.notices.publish(MARK, secrets.token_hex(4), at_once=True)

@@ -21,7 +21,7 @@ from overlay.wire.messages import Want
 
 log = logging.getLogger("gossipd")
 
-WARNINGS = ("certificate.not_renewed", "peer.incompatible")
+WARNINGS = ("certificate.not_renewed", "peer.incompatible")  # the events to log as warnings
 
 
 class NoRegistrar:
@@ -33,7 +33,8 @@ class NoRegistrar:
         self.authority = authority
 
     async def _refuse(self, *arguments: object, **options: object) -> NoReturn:
-        # The kind "older" makes the caller try the other addresses of its ticket.
+        # "older" normally says that a member's release is too old. It is used here because the
+        # caller then tries the other addresses of its ticket.
         raise Denied("older", "that member is a relay: joining through it needs gossipd 0.4.0")
 
     admit = _refuse
@@ -108,5 +109,5 @@ class RelayNode:
         return peer in self.overlay.table.revocations
 
     def restart(self) -> None:
-        """Note that the key was replaced, after which the old certificate is not renewed."""
+        """Called when the relay's key was replaced. The flag stops renewals for the old key."""
         self.wants_restart = True

@@ -1,8 +1,8 @@
 """Finds out whose data are in a run's model, for the status, the report and exported models.
 
-The provenance (`daemon.job.provenance.statements`) lists the sites that have contributed as its
-`parts`. Its `gaps` say why that list may be incomplete. A member is reported as left out only if no
-gap could hide its contribution, that is, if `unrecorded(gaps)` is false.
+A provenance's `parts` are the sites that have contributed, and `signed` has their statements. Its
+`gaps` say why that list may be incomplete. A member is reported as left out only if no gap could
+hide its contribution, that is, if `unrecorded(gaps)` is false.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def not_in_model(job: LocalJob, provenance: Provenance) -> list[str]:
     } - {local.overlay.my_id}
     missing_members = {local.name_of(peer) for peer in others if not _is_named(job, peer, parts)}
     roster = job.posted.job.study.sites if job.posted is not None else ()
-    # In a network with certificates, only a certified name stands for a site.
+    # Any member can choose any name. So if there are certificates, only they identify a site.
     has_certificates = bool(me.chain)
     named_sites = {part.name for part in parts if part.is_certified or not has_certificates}
     missing_sites = {*roster} - {local.sites.name_in(me), *named_sites}
@@ -62,11 +62,12 @@ def contributions(job: LocalJob, provenance: Provenance) -> Contributions:
     is_current = provenance.run == job.run
     progress = job.local.progress
     own = tally or Tally()
-    # A run that has trained here without a tally was trained by an earlier release.
+    # Earlier releases kept no tally, so their runs get the gap OLDER.
     has_trained_here = not is_current or bool(progress.position.round)
     is_older = tally is None and has_trained_here
     if is_older:
         described["gaps"] = [GAPS[OLDER]]
+    # `data_digest` is of the data that trained the model, and `loaded_digest` of those loaded now.
     has_loaded_data = is_current and progress.is_ready and own.data_digest
     is_known = tally is not None or (bool(provenance.signed) and not is_older)
     return {
@@ -80,7 +81,7 @@ def contributions(job: LocalJob, provenance: Provenance) -> Contributions:
             "records": own.records,
             "held_out": own.held_out,
             "has_same_data": own.loaded_digest == own.data_digest if has_loaded_data else None,
-            "is_replaced": own.is_replaced,
+            "is_replaced": own.is_replaced,  # by a model that the owner has imported
         },
     }
 
@@ -101,7 +102,7 @@ def counts_in_run(job: LocalJob, provenance: Provenance, peer: str) -> bool:
     """
     if not _has_ended(provenance) or unrecorded(provenance.gaps):
         return True
-    # If no site has taken steps in this run, the sites of the runs that it continues count.
+    # `sites` have taken steps in this run, and `inherited` in the runs that it continues.
     return any(part.peer == peer for part in provenance.sites or provenance.inherited)
 
 

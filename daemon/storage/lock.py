@@ -103,8 +103,9 @@ def _lock_after_readers(stack: ExitStack, descriptor: int, data_dir: Path) -> No
         with suppress(BlockingIOError):
             stack.enter_context(locks.locked(descriptor, wait=False))
             return
+        # Find out who has the lock: a shared lock fails beside a daemon, but not beside readers.
         with locks.locked(descriptor, shared=True, wait=False):
-            pass  # the shared lock was granted, so only readers hold the file, and no daemon
+            pass
         if time.monotonic() >= deadline:
             raise AlreadyRunning(f"gossipctl still reads {data_dir}; try again when it has ended")
         if not has_warned:

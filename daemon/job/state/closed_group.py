@@ -37,10 +37,10 @@ OUTSIDE = Message(
 
 
 class ClosedGroup:
-    """A `Group` that behaves like the wrapped group `whole`, unless the job is a closed study."""
+    """A `Group` that differs from the wrapped group `whole` only in a closed study."""
 
     def __init__(self, whole: Group, members_of: Callable[[Iterable[str]], frozenset[str]]) -> None:
-        """`members_of` returns the ids of the members that stand for some sites."""
+        """`members_of` maps the names of sites to the ids of their members."""
         self.whole = whole
         self._members_of = members_of
         self._sites: tuple[str, ...] = ()  # empty if the job is not a closed study
@@ -59,7 +59,6 @@ class ClosedGroup:
 
     @property
     def links(self) -> Mapping[str, Link]:
-        """The open links to neighbours, by peer id."""
         return self.whole.links
 
     @property
@@ -68,7 +67,6 @@ class ClosedGroup:
 
     @property
     def is_closed(self) -> bool:
-        """Whether the current job is a closed study."""
         return bool(self._sites)
 
     @property
@@ -89,9 +87,7 @@ class ClosedGroup:
         return not self._sites or peer in self._site_members()
 
     def is_too_old(self, peer: str) -> bool:
-        """Whether the study is closed, and a neighbour runs a release so old that it would forward
-        the study's notices to all members.
-        """
+        """Whether a neighbour's release would forward a closed study's notices to all members."""
         is_older = peer in self.whole.links and self.whole.version_of(peer) < CLOSED_SINCE
         return self.is_closed and is_older
 
@@ -132,4 +128,5 @@ class _AdmittedLearners:
     def _in_study(self, entry: MemberEntry) -> MemberEntry:
         if self._admits(entry.peer_id):
             return entry
+        # A member that does not train claims no part of a split data set either (-1).
         return msgspec.structs.replace(entry, learner=False, part=-1)

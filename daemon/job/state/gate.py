@@ -11,8 +11,7 @@ Rules kept here:
 - what a run declares is allowed only in that run, and not in an earlier run that is still ending;
 - other members' notices are passed on whatever their topic: they have left their authors already;
 - a batch of notices (`NoticePage`) passes if each of its notices does. It must not contain this
-  peer's own notices, because the owner's log of sent messages would miss them.
-  `notice_transfer` also asks the gate before it offers a notice's id;
+  peer's own notices, because the owner's log of sent messages would miss them;
 - in a closed study, messages about a run go only from site to site. Other members get only the job
   itself, and the leader's orders.
 """
@@ -43,7 +42,7 @@ class AllowedMessages:
 
     streams: tuple[str, ...] = ()
     notes: tuple[type[Note], ...] = ()
-    topics: tuple[str, ...] = ()  # the names of topics; see `daemon.job.state.topics`
+    topics: tuple[str, ...] = ()  # by name
 
     def __add__(self, other: AllowedMessages) -> AllowedMessages:
         return AllowedMessages(
@@ -52,7 +51,7 @@ class AllowedMessages:
 
 
 # The messages that every job may send. None of them contains values of a peer's model or update.
-# `Shared` and some topics contain metrics of its model or data, as far as its owner allows.
+# The note `Shared` and some topics contain metrics of its model or data, if its owner allows that.
 ANY_JOB = AllowedMessages(
     # The job's columns, its pretrained base, and the names and shapes of tensors.
     streams=("columns", "base", "tensors"),
@@ -63,7 +62,7 @@ ANY_JOB = AllowedMessages(
 
 def is_for_all_members(note: Note) -> bool:
     """Whether members outside a closed study may send and get a message."""
-    if isinstance(note, Notice):
+    if isinstance(note, Notice):  # one that is about no run, or an order
         return not note.run or note.topic in (ORDER.name, MERGE.name)
     return isinstance(note, (JobState, JobRequest, JobOffer, NoticeOffer, NoticeRequest))
 
@@ -74,7 +73,7 @@ class Gate:
     def __init__(self, is_recipient: Callable[[str], bool] = lambda peer: True) -> None:
         """`is_recipient` returns whether a member may get messages about the current run."""
         self._is_recipient = is_recipient
-        self._kept_out: set[str] = set()
+        self._kept_out: set[str] = set()  # members that were refused a note as non-recipients
         self._run = ""
         self._allowed = ANY_JOB
 
@@ -84,11 +83,10 @@ class Gate:
         self._allowed = ANY_JOB + allowed
 
     def passes_blob(self, run: str, stream: str) -> bool:
-        """Whether `run` allows this stream."""
         return stream.partition(" ")[0] in self._allowed_in(run).streams
 
     def passes_note(self, note: Note, *, me: str) -> bool:
-        """Whether the note's run allows this kind of note. `me` is this peer's id."""
+        """`me` is this peer's id."""
         allowed = self._allowed_in(getattr(note, "run", ""))
         if isinstance(note, Notice):
             return note.peer != me or note.topic in allowed.topics
@@ -97,13 +95,10 @@ class Gate:
         return type(note) in allowed.notes
 
     def may_fetch(self, peer: str, stream: str) -> bool:
-        """Whether a member may fetch from a stream. Every member may fetch "columns", the
-        description of the data's columns, because it is a part of the job.
-        """
+        # The description of the data's columns belongs to the job itself, which all members get.
         return stream == "columns" or self._is_recipient(peer)
 
     def may_receive(self, peer: str, note: Note) -> bool:
-        """Whether a member may get a note. Refused members are remembered for `newly_admitted`."""
         if isinstance(note, NoticePage):
             return all(self.may_receive(peer, notice) for notice in note.notices if notice)
         if is_for_all_members(note):
@@ -116,16 +111,14 @@ class Gate:
         return False
 
     def newly_admitted(self) -> set[str]:
-        """Return the members that were refused messages, and have become recipients since. Each is
-        returned once."""
+        """Return the members that were refused notes and have become recipients since, so that the
+        caller can send what they have missed. Each is returned once."""
         admitted = set(filter(self._is_recipient, self._kept_out))
         self._kept_out -= admitted
         return admitted
 
     def is_outdated(self, note: Note) -> bool:
-        """Whether a message belongs to another run than the current run. An earlier run still sends
-        a few messages while it ends.
-        """
+        """Whether a note belongs to another run, so that its refusal needs no warning."""
         return getattr(note, "run", "") not in ("", self._run)
 
     def _allowed_in(self, run: str) -> AllowedMessages:

@@ -56,18 +56,16 @@ class Graph(Protocol):
     # The graph of the ordinary rounds.
     @property
     def topology(self) -> Topology: ...
-    # The graph that `Group.average_exactly` has asked for, if any.
+    # The second graph of `Group.average_exactly`, if any.
     @property
     def exact(self) -> Topology | None: ...
-    # Return a member's partners in round `number`, with their weights.
+    # Return a member's partners in round `number`, with their mixing weights.
     def mixing(self, peer: str, number: int) -> Row: ...
     # Return the members that train the job.
     def learners(self) -> list[str]: ...
 
 
 class Group(Protocol):
-    """One job's view of the overlay."""
-
     @property
     def my_id(self) -> str: ...
     # Signs in this peer's name.
@@ -84,20 +82,21 @@ class Group(Protocol):
     def version_of(self, peer: str) -> int: ...
     # Return the peers that cannot link, because their release or this one is too old.
     def version_conflicts(self) -> tuple[VersionConflict, ...]: ...
+    # Return the counts of bytes sent and received.
     def traffic(self) -> Traffic: ...
     # The note is dropped if there is no link.
     def send_note(self, peer: str, body: bytes) -> None: ...
     def set_topology(self, choice: Choice) -> None: ...
     # Let only these members into the mixing graph. None lifts the limit.
     def limit_job(self, members: frozenset[str] | None) -> None: ...
-    # Keep the links of a second graph, which computes the exact average of all `learners` except
-    # those in `but`. None removes that graph.
+    # Keep the links of a second graph, on which the merge gets the exact average of the members
+    # that train, except those in `but`. None removes that graph.
     def average_exactly(self, but: frozenset[str] | None) -> None: ...
     # Send this peer's member entry to all members again. `part` claims a part of a shared data set.
     def describe_me(self, *, part: int = ...) -> None: ...
-    # Fetch a blob from a neighbour. `scope`, `stream` and `version` name it. `check` raises
-    # FetchFailed if the neighbour's `Offer`, which describes the blob, does not fit. With `ahead`,
-    # the blob need not exist yet. Raises FetchFailed.
+    # Fetch blob number `version` of a neighbour's `stream`, for the job that `scope` names. The
+    # neighbour first describes the blob in an `Offer`, which `check` can refuse by raising
+    # FetchFailed. With `ahead`, the blob need not exist yet. Raises FetchFailed.
     async def fetch(
         self,
         peer: str,

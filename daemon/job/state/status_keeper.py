@@ -1,23 +1,15 @@
 """Computes a job's status whenever one of its inputs changes, and publishes the change.
 
 The status is a state, such as "training", with a reason for the owner. `daemon.job.life.status_of`
-computes it from four inputs:
-- the *obstacle*: why no learner is started;
-- the *failure*: the error with which the last learner ended;
-- the *pause*: who has paused the training;
-- the *activity*: what the training task is doing now.
-
-`daemon.job.training.supervisor` sets the obstacle and the failure. The training task sets its
-activity by opening nested *scopes*:
+computes it from four inputs. The supervisor sets the obstacle and the failure. The training task
+sets the activity and the pause, in nested *scopes*:
 
     with local.doing(BOOTSTRAPPING):      # its end restores the outer activity
         await fetch_models()
 
-    with local.doing(LAUNCHING) as stage:
+    with local.doing(LAUNCHING) as scope:
         ...
-        stage.change(TRAINING)            # the outer activity does not show in between
-
-The outermost scope lasts as long as a learner, and is called its *stage*.
+        scope.change(TRAINING)            # the outer activity does not show in between
 
 Rules kept here:
 - a scope that ends by an error or a cancellation publishes nothing. The learner is about to end,
@@ -70,7 +62,9 @@ class StatusKeeper:
         reword: Callable[[Message], Message],
         on_change: Callable[[Status, Status], None],
     ) -> None:
-        """`reword` adapts a reason to this job. `on_change` gets the old and the new status."""
+        """`reword` adapts a reason to this job, as by adding `--job` to its commands. `on_change`
+        gets the old and the new status.
+        """
         self._progress = progress
         self._reword = reword
         self._on_change = on_change
@@ -80,13 +74,13 @@ class StatusKeeper:
         self._never_runs = False
 
     def never_runs(self, status: Status) -> None:
-        """Set `status` for all runs, without an event, because this process starts no learner."""
+        """Keep `status` for all runs, in a process that starts no learner. Publishes nothing."""
         self._never_runs = True
         self._obstacle = status
         self._progress.status = status
 
     def begin_run(self) -> None:
-        """Clear all inputs for a new run. This reports no event; the run's first state does."""
+        """Set the status to NEW_JOB. Only the run's next status is published."""
         if not self._never_runs:
             self._obstacle = None
             self._failure = None
@@ -99,7 +93,7 @@ class StatusKeeper:
         self._update()
 
     def on_failure(self, failure: Failure) -> None:
-        """Record that a learner has ended with an error."""
+        """Set the error with which a learner has ended."""
         self._failure = failure
         self._update()
 
@@ -119,7 +113,7 @@ class StatusKeeper:
     def _update(self) -> None:
         pause, activity = self._innermost()
         status = status_of(self._obstacle, self._failure, pause, activity)
-        if status is None:
+        if status is None:  # no input applies between two learners, so the last status stays
             return
         if self._failure is not None and status is not self._failure.status:
             self._failure = None

@@ -17,7 +17,7 @@ import msgspec
 from learner.protocol.sums import KEY_BYTES
 from overlay.wire.codec import Packed
 
-MAX_HEARD = 32  # the members from which a peer chooses a group
+MAX_HEARD = 32  # the most members in `GroupTerms.hears`, from which a peer chooses a group
 MAX_EXPONENTS = 16
 MAX_EXPONENT = 2048  # beyond the exponents of float64
 MAX_TEXT = 128
@@ -31,7 +31,7 @@ class Joint(Packed, frozen=True, order=True):
 
     - `round`: the number of rounds that it has completed in this run.
     - `earlier`: the number of rounds in which earlier runs trained it.
-    - `digest`: its hash; '' while that is not known.
+    - `digest`: '' while it is not known.
     """
 
     round: int = 0
@@ -46,11 +46,11 @@ class Joint(Packed, frozen=True, order=True):
 class Ready(Packed, frozen=True):
     """What the other members must know about a member's update before they can mask their own.
 
-    - `key`: the member's new public key.
+    - `key`: the member's new public key, from which the masks are derived.
     - `weight`: its weight in the mean.
-    - `exponents`: one for each kind of value, such as weights or buffers. These values are below
-      2**exponent in magnitude.
-    - `counts`: false if the update has only zeros.
+    - `exponents`: one for each kind of value, such as parameters or buffers. These values are below
+      2**exponent in magnitude, which sets the scale for adding them as integers.
+    - `counts`: false if the update has only zeros, which hide no other update.
     """
 
     key: bytes
@@ -72,10 +72,10 @@ class Ready(Packed, frozen=True):
 class GroupTerms(Packed, frozen=True, tag="terms"):
     """The sender's conditions for a group.
 
-    - `session`: a random number, which changes when the sender's training process restarts.
+    - `session`: a random number, which changes when the sender's learner restarts.
     - `hears`: the members whose notes keep arriving at the sender, and the sender itself.
     - `approved`: the members in `hears` that the sender's owner has approved.
-    - `sit_out`: the members in `hears` that the sender wants to leave out of the sum.
+    - `sit_out`: the members in `hears` that should be left out, because they have made sums fail.
     - `smallest`: the minimum number of approved members in a group.
     - `whole`: normally 0. If the sender's update repeats, it accepts only the group of all its
       approved members, and this is their number.
@@ -104,7 +104,7 @@ class SumState(Packed, frozen=True, tag="standing"):
     - `joint`: the model that the sender has.
     - `takes_part`: false if the sender joins no sum, and only gives that model to others.
     - `ready`: None while the sender trains.
-    - `ids_digest`: a digest of the ids of the group that it proposes; '' if it finds no group.
+    - `ids_digest`: a digest of the members' ids in the group that it proposes; '' if it finds none.
     - `sum_digest`: a digest of these ids, their `Ready` values and the joint model; '' until the
       sender has them all.
     - `has_masked`: whether the sender has masked its update for that sum.

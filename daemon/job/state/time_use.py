@@ -80,7 +80,7 @@ class Times:
 
     @property
     def limit(self) -> Limit | None:
-        """What limits these rounds; None if steps take enough of their time."""
+        """The bottleneck of these exchanges; None if they are not slow."""
         is_low = self.steps_s < LOW_FRACTION * self.total_s
         if not is_low or self.lost_s < MIN_LOST_EACH_S * self.exchanges:
             return None
@@ -96,9 +96,10 @@ class TimeUse:
     """The times of one run at this peer, since its daemon has started."""
 
     def __init__(self) -> None:
-        self.step_factor = 1.0  # of the last steps
-        self.without_kernels: list[str] = []  # the members that cannot load numba
-        self.trouble = ""  # the warning of `daemon.job.exchange.troubles`
+        self.step_factor = 1.0  # the factor by which `scaffold` has shortened the last steps
+        # The members that prevent compression, because they cannot load numba.
+        self.without_kernels: list[str] = []
+        self.trouble = ""  # a warning about members that keep disturbing a plan's exchanges
         self.whole = Times()  # the sum over the whole run
         self.plan: ExchangePlan | None = None  # the plan of the last exchange
         self.slow_peers: tuple[str, ...] = ()  # whose connections were too slow for the last round
@@ -110,8 +111,7 @@ class TimeUse:
     def usual_plan(self) -> ExchangePlan | None:
         """The median of the recent plans, which ignores unusual ones, such as a run's last.
 
-        It is the last exchange's `plan` if there are none, or if a member cannot load numba and so
-        prevents compression.
+        It is the last exchange's `plan` if there are none, or if a member prevents compression now.
         """
         plans = sorted(
             filter(None, self._plans),
@@ -129,7 +129,7 @@ class TimeUse:
             self.plan = result.plan
             self.slow_peers = result.slow_peers
         if not result.is_merge and not is_idle:
-            waited_s = result.lost_wait_s
+            waited_s = result.lost_wait_s  # the part of the wait without steps
             lost_to_partners_s = min(waited_s, partners_s)
             times += Times(
                 exchanges=1,
@@ -150,7 +150,7 @@ class TimeUse:
         return self.whole if is_over else sum(self._recent, Times())
 
     def limit(self, *, is_over: bool) -> Limit | None:
-        """Return what limits the `judged` rounds, if that is worth an owner's attention."""
+        """Return the bottleneck of the `judged` times, if it is to be reported."""
         if self.whole.lost_s < MIN_LOST_S:
             return None
         if is_over:

@@ -27,9 +27,9 @@ class Topic(Generic[T]):
     - `reveals_metrics`: its notices have metrics of a peer's model or data, so they are entered
       into the owner's log of sent messages.
     - `needs_exchange`: its notices may be sent only in a run whose exchange declares the topic.
-    - `is_binding`: a peer that has lost its own notice on this topic counts as restored from a
-      snapshot (`daemon.snapshots`). Each such notice waits for a write to disk, so they must be
-      rare.
+    - `is_binding`: if a peer gets back its own notice and does not know it, its data directory
+      counts as restored from an older copy (`daemon.snapshots`). Each such notice waits for a write
+      to disk, so they must be rare.
     """
 
     name: str
@@ -76,8 +76,8 @@ RECORDS = _declare("records", values.RECORD_COUNT, is_stored=True, reveals_metri
 STATEMENT = _declare(
     statements.TOPIC, values.json_codec(statements.Statement), is_stored=True, reveals_metrics=True
 )
-# That a member has done its rounds, and the hashes of its final model. It needs no
-# `reveals_metrics`: the log has the STATEMENT, with the same hash and rounds.
+# That a member has done its rounds, and the digests of its final model. It needs no
+# `reveals_metrics`: the log has the STATEMENT, with the same digest and rounds.
 FINAL = _declare("final", values.HASHES_OR_WORD, is_stored=True)
 # In how many of its rounds no partner has used a member's update. It is posted with FINAL.
 UNMIXED = _declare("unmixed", values.ROUND_COUNT, is_stored=True)
@@ -96,7 +96,8 @@ SLOW = _declare("slow", TEXT)
 # The leader's order to all peers, and the order to end with one model.
 ORDER = _declare("order", TEXT, is_stored=True)
 MERGE = _declare("merge", TEXT, is_stored=True, needs_exchange=True)
-# Which settings of a job for scripts gossipd has chosen, and why the algorithm is not scaffold.
+# The settings that gossipd has chosen for a script's job, and its reason if it has not chosen the
+# algorithm scaffold.
 DEFAULTS = _declare("defaults", TEXT, is_stored=True)
 # That a member's training script is starting, or has trained the run before.
 SCRIPT = _declare("script", TEXT)
@@ -111,17 +112,17 @@ DEPUTY = _declare("deputy", values.YES)
 JOBS = _declare("jobs", TEXT, is_stored=True)
 # That a member's owner has declined the job, or withdrawn from it.
 WITHDRAWAL = _declare("withdrawal", TEXT, is_stored=True, is_binding=True)
-# A random text. A member renews it after each change that a restored snapshot must not undo
-# unnoticed.
+# A random text, unrelated to the mark of frozen weights. A member renews it after changes such as a
+# used ticket, so that it notices if an older copy of its data directory undoes them.
 MARK = _declare("mark", TEXT, is_stored=True, is_binding=True)
 # Whether a member is ready for a run, and whether its study has begun.
 READY = _declare("ready", values.READY_FLAGS)
-# A site's public key for a study's totals, whether it has ended them or failed, and the hashes of
-# its answer.
+# A site's public key for a study's totals, whether it has completed them or failed, and the digests
+# of the study's answer.
 TOTALS = _declare("totals", TEXT, is_stored=True, needs_exchange=True, is_binding=True)
 # Which sites an issuer has invited, and which have joined.
 SITES = _declare("sites", values.TICKETS, is_stored=True)
-# That a member has called `average` lately, and so wants links to the others that have.
+# That a member has called the API's `average` lately, and so wants links to the others that have.
 AVERAGES = _declare("averages", values.YES)
 # The version of gossipd that a member runs.
 PROGRAM = _declare("program", values.RELEASE)

@@ -39,8 +39,8 @@ class Trainers:
         self._members = members
 
     def count(self) -> int:
-        """Estimate the members that train or will train soon, by the rules of `_count_if`. A member
-        without a link is assumed to be ready.
+        """Estimate the members that train or will train soon, including this peer. A member without
+        a link is assumed to be ready.
         """
         links = self._overlay.links
         return self._count_if(lambda peer: peer not in links or self._view.is_ready(peer))
@@ -50,7 +50,8 @@ class Trainers:
         job's `training.min_peers` is compared with this number.
         """
         members = self._members()
-        # A neighbour's own state decides. For other members, only their notices are known.
+        # For members without a link, only their notices are known. A neighbour's own state decides:
+        # it `can_mix` if it trains, waits for partners, or has finished.
         unlinked = members.ready - self._overlay.links.keys() - members.interrupted.keys()
         linked = {
             peer
@@ -60,8 +61,8 @@ class Trainers:
         return self._count_if(lambda peer: peer in linked or peer in unlinked)
 
     def count_others(self) -> int:
-        """Count the other members with a learner, even dead ones, unless they have left or were
-        revoked."""
+        """Count the other members that could ever train: those with a learner, even dead ones, as
+        they may return."""
         return sum(
             member.entry.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
             for member in self._overlay.members.members()
@@ -110,8 +111,8 @@ class Trainers:
     def have_too_few_updates(self, needed: int) -> bool:
         """Whether no round can have `needed` updates any more, even if all absent members return.
 
-        That happens when too many members have finished, or add no more updates
-        (`TrainState.is_spent`).
+        That happens when too many members have finished or are *spent*: their script has ended, or
+        their privacy budget is used up.
         """
         spent_count = sum(
             state.run == self._progress.run
@@ -135,8 +136,8 @@ class Trainers:
         - this peer;
         - the members that have left after their scripts ended (`ended_and_left`);
         - the other live members with a learner that pass `is_ready`, or are blocked. Those that
-          cannot link because of their release, or still compute features (`preparing`), do not
-          count.
+          cannot link because of their release, or still compute the base's features (`preparing`),
+          do not count.
         """
         members = self._members()
         incompatible = {conflict.peer for conflict in self._overlay.version_conflicts()}

@@ -31,7 +31,7 @@ WRONG_ROUND = "wrong round"
 DUPLICATE = "duplicate"
 # A peer that the robust rule rejects in this many successive rounds is reported, and again after
 # ten times as many. If the rule rejects b of k neighbours at random, such a series has the
-# probability (b/k)^20.
+# probability (b/k)^20, so it is hardly chance.
 SUSPICIOUS_ROUNDS = 20
 # Overflow rule: with more peers than this, the oldest entry is deleted.
 KEPT_PEERS = 10_000
@@ -42,14 +42,14 @@ BLOCKED = "blocked"  # the store's key for the blocked peers
 
 
 class Trust:
-    """The counts and blocks of this peer, by peer id."""
+    """The counts and blocks of this peer. `report` publishes an event, with its kind and data."""
 
     def __init__(self, store: JobStore, report: Report) -> None:
         self._store = store
         self._report = report
         # By peer: the number of refused messages for each cause.
         self._refused: dict[str, dict[str, int]] = {}
-        # By peer: in how many successive rounds the robust rule has rejected its model.
+        # By peer: in how many successive rounds its message was rejected.
         self._rejected_rounds: dict[str, int] = {}
         self._blocked: set[str] = set()
         self._block_lock = trio.Lock()
@@ -69,7 +69,7 @@ class Trust:
 
     def check_tolerance(self, neighbours: int, max_byzantine: int) -> None:
         """Report a lasting shortage of `neighbours` for tolerating `max_byzantine` peers."""
-        problem = advice(max_byzantine, neighbours)
+        problem = advice(max_byzantine, neighbours)  # a warning, or '' if there are enough
         self._shortage_rounds = self._shortage_rounds + 1 if problem else 0
         if self._shortage_rounds == SHORT_ROUNDS:
             data = {"neighbours": neighbours, "liars": max_byzantine, "reason": problem}
@@ -79,8 +79,8 @@ class Trust:
         """Count the neighbours that the robust rule rejected in a round.
 
         `intended` has each neighbour's mixing weight before the rule, and `used` its weight after
-        the rule. If the rule rejected all neighbours, it had too few models, and the round does not
-        count.
+        the rule. If the rule rejected all neighbours, it had too few models, and the round is
+        ignored.
         """
         if not any(used.get(peer, 0.0) > 0 for peer in intended):
             return
@@ -105,7 +105,7 @@ class Trust:
                 )
 
     def forget_run(self) -> None:
-        """Reset the counts of successive rounds, because another run of training begins."""
+        """Reset the counts of successive rounds. Refusals and blocks outlast a run."""
         self._rejected_rounds.clear()
         self._shortage_rounds = 0
 
@@ -126,11 +126,9 @@ class Trust:
 
     @property
     def blocked(self) -> tuple[str, ...]:
-        """The peers that the owner blocked."""
         return tuple(sorted(self._blocked))
 
     def blocks(self, peer: str) -> bool:
-        """Whether the owner blocked a peer."""
         return peer in self._blocked
 
     async def block(self, peer: str, blocked: bool) -> None:

@@ -24,16 +24,15 @@ from learner.job.settings import Job
 # they have heard nothing from it for SILENT_S, so that two reports may be late.
 REPORT_S = 5.0
 SILENT_S = 15.0
-# The lowest speed of a connection, in bytes per second (0.1 Mbit/s). The first round, and rounds
-# with a plan, wait for every transfer that is at least this fast.
+# The lowest speed of a line, in bytes per second (0.1 Mbit/s). The first round, and rounds with a
+# plan, wait for every transfer that is at least this fast (`WaitsForAll`).
 MIN_RATE = 12_500
 # With a plan, a transfer's speed is judged only after this time, because at first it may wait
 # behind other data. Giving up is costly too: if only some members get a compressed message, all of
 # them need an uncompressed one afterwards.
 JUDGED_AFTER_S = 20.0
-# A step of the merge waits for a partner as long as PATIENCE_ROUNDS rounds, and at least
-# MIN_PATIENCE_S. A member that may return is awaited for RUN_FRACTION of the rounds so far, if that
-# is longer.
+# The waits of `merge_patience_s` and `end_patience_s` last as long as PATIENCE_ROUNDS rounds, and
+# at least MIN_PATIENCE_S. In a long run, the second grows to RUN_FRACTION of the rounds so far.
 PATIENCE_ROUNDS = 10
 MIN_PATIENCE_S = 60.0
 RUN_FRACTION = 0.1
@@ -90,15 +89,14 @@ class Transfer:
             self.ended_s = self.began_s + self._estimated_s(now)
 
     def next(self, now: float) -> Transfer:
-        """Return a new transfer over the same connection. If this transfer received nothing, the
-        new transfer stalls after STALL_S.
+        """Return a new transfer over the same connection. If this one received nothing, the new one
+        stalls after STALL_S, so that a silent partner does not cause the long first wait again.
         """
         return Transfer(now, self.longest_gap_s if self.fraction else 0.0)
 
     def stalls_at(self) -> float:
-        """The time at which the transfer counts as stalled if no more data arrives. Never after the
-        last chunk, because only the digest of the message is still computed."""
-        if self.fraction >= 1:
+        """The time at which the transfer counts as stalled if no more data arrives."""
+        if self.fraction >= 1:  # all has arrived, and the message's digest is being computed
             return math.inf
         return self.progress_s + max(STALL_S, STALL_GAPS * self.longest_gap_s)
 
@@ -111,7 +109,6 @@ class WaitsForAll:
     min_rate: float
 
     def is_early(self, transfer: Transfer, now: float) -> bool:
-        """Whether a transfer is too young to be judged."""
         return now < transfer.began_s + JUDGED_AFTER_S
 
     def allows(self, transfer: Transfer, duration_s: float, now: float) -> bool:
@@ -146,9 +143,8 @@ def merge_patience_s(progress: Progress) -> float:
 
 
 def end_patience_s(job: Job, progress: Progress) -> float:
-    """Return how long a member without progress is awaited, if no rounds can go on meanwhile.
-
-    The job's setting `training.stall_s` decides, unless it is 0.
+    """Return how long a stalled or interrupted member is awaited if no rounds can go on without it,
+    as at the run's end. The job's setting `training.stall_s` decides, unless it is 0.
     """
     rounds = max(PATIENCE_ROUNDS, RUN_FRACTION * progress.position.round)
     return job.training.stall_s or max(MIN_PATIENCE_S, rounds * progress.waits.usual_round_s)

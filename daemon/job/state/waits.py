@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from statistics import median_low
 
 KEPT_ROUNDS = 20
-# A wait for other peers' training is long if it takes more than LARGE_FRACTION of its round. A
-# single long wait is a stall. So the others count as slower only if the fraction USUAL of the last
-# JUDGED_ROUNDS rounds had one. MIN_ROUNDS and MIN_LOST_S exclude the jitter of very short rounds.
+# A wait for other peers' training is long if it takes more than LARGE_FRACTION of its round. One
+# long wait may be an accident. So the others count as slower only if at least the fraction USUAL of
+# the last JUDGED_ROUNDS rounds had one. There must also be MIN_ROUNDS such waits, of MIN_LOST_S in
+# total, which excludes the jitter of very short rounds.
 LARGE_FRACTION = 1 / 3
 USUAL = 0.75
 JUDGED_ROUNDS = 8
@@ -36,13 +37,13 @@ class Waits:
     def __init__(self) -> None:
         self.awaited: tuple[str, ...] = ()  # the members for whose work this peer waits now
         self.since = 0.0  # when that wait began
-        self._changed_at = 0.0
+        self._changed_at = 0.0  # when `awaited` was last set
         self._by_peer: defaultdict[str, float] = defaultdict(float)  # in the current round
         self._rounds: deque[_Round] = deque(maxlen=KEPT_ROUNDS)
 
     def wait_for(self, peers: Collection[str], now: float) -> None:
         """Record that this peer waits for `peers` from `now` on. The waiting time is divided
-        equally among them.
+        equally among them. An empty collection ends the wait.
         """
         for peer in self.awaited:
             if now > self._changed_at:
@@ -53,8 +54,8 @@ class Waits:
         self._changed_at = now
 
     def add_wait(self, began: float, ready_at: Mapping[str, float]) -> None:
-        """Record a past wait that started at `began`. `ready_at` has the time at which each peer
-        finished its training.
+        """Replay a wait that is known only afterwards, as in a secure sum. `ready_at` has the time
+        at which each peer finished its training.
         """
         for now in [began, *sorted(time for time in ready_at.values() if time > began)]:
             self.wait_for([peer for peer, time in ready_at.items() if time > now], now)
@@ -97,8 +98,8 @@ class Waits:
         return min(1.0, sum(round.wait_s for round in self._rounds) / self._total_s)
 
     def shares_by_peer(self) -> dict[str, float]:
-        """Return the fraction of that time that was spent waiting for each peer's training, the
-        largest first.
+        """Return the fraction of the last rounds' time that was spent waiting for each peer's
+        training, the largest first.
         """
         shares: defaultdict[str, float] = defaultdict(float)
         for round in self._rounds:

@@ -6,7 +6,7 @@ group find that same group. A member outside it sees that its own proposal is no
 
 A group is possible if its members all hear each other, and each has approved enough of them
 (`accepts`). The best one is that in which, by this order:
-1. no member wants another one to sit out. So sitting out never stops the training;
+1. no member wants another one to sit out. This is only a preference, so it never stops training;
 2. the largest number of members is approved by all. So newcomers do not displace a member that
    needs all its approved members;
 3. there are the most members;
@@ -54,8 +54,8 @@ def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tupl
 
 
 def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
-    """Whether a member with these terms would mask its update for a group. This mirrors
-    `ApprovedMembers.admits`.
+    """Whether a member with these terms would mask its update for a group. This must agree with
+    `ApprovedMembers.admits`, which that member checks before it masks.
 
     A group of only idle members just needs the minimum size: a sum of zeros reveals nothing, and it
     lets a round pass in which no member trains.
@@ -64,7 +64,9 @@ def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
         return len(group) >= terms.smallest
     # Only approved members with a real update hide this member's update in the sum.
     counted = len((group - idle) & set(terms.approved))
-    needs_all_approved = terms.whole > 0  # `whole` is then the number of its approved members
+    # A member whose update repeats accepts only the group of all its approved members. `whole` is
+    # then their number, and otherwise 0.
+    needs_all_approved = terms.whole > 0
     is_exactly_approved = counted == len(group) == terms.whole  # and none of them is idle
     if needs_all_approved and not is_exactly_approved:
         return False
@@ -117,8 +119,8 @@ def _groups(
 ) -> Iterator[frozenset[str]]:
     """Yield the possible groups in a clique.
 
-    The first candidate is the clique itself. A member that accepts only the group of all its
-    approved members adds that group as a further candidate.
+    The candidates are the clique itself, and each group that a member demands by `whole`. A
+    candidate loses the members that do not accept it.
     """
     approvals = {frozenset(terms[peer].approved) for peer in clique if terms[peer].whole}
     for group in {clique, *(approved for approved in approvals if approved <= clique)}:

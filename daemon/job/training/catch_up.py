@@ -57,14 +57,17 @@ class CatchUp:
         """Choose the first model and round: the neighbours' average, or this peer's own model."""
         bootstrapper = self._bootstrapper
         position = self._local.progress.position
-        # `group_size` is how many peers have trained together lately, so it is 0 in a new daemon. A
-        # script takes no steps while its daemon is down, so it has dropped out of its group.
+        # A peer has *dropped out* if it took no steps while the others went on, like a script whose
+        # daemon was down. `group_size` counts the peers of recent rounds, and is 0 in a new daemon.
         has_daemon_just_started = not position.group_size
         if self._job.trains_script and has_daemon_just_started:
             position.drop_out()
         else:
             position.rejoin()
+        # If an earlier run has trained this peer's model for longer than the neighbours' models,
+        # the peer keeps it, and takes only their round.
         if (round := bootstrapper.round_of_less_trained(own_state)) is None:
+            # A peer that resumes its run follows the neighbours more than one round ahead.
             peers = bootstrapper.peers_to_follow(own_state, lead=1) if own_state.round else ()
             if peers and self._keeps_model(peers):
                 self._rejoin(peers)
@@ -82,7 +85,7 @@ class CatchUp:
         `round` is the neighbours' round to which this peer has jumped, or None.
         """
         bootstrapper = self._bootstrapper
-        if round is not None and bootstrapper.taken_from:
+        if round is not None and bootstrapper.taken_from:  # these donors have given their models
             await self._first_weights.on_joined(bootstrapper.taken_from, round)
         elif not own_state.trained and self._job.trains_script:
             await self._first_weights.choose(bootstrapper.join)
@@ -97,19 +100,21 @@ class CatchUp:
         differ anyway, so only a peer that was cut off from the others jumps.
         """
         was_cut_off = self._counter.repeats > 0  # it has repeated its round without partners
-        if not (self._exchange.lockstep or was_cut_off):
+        if not (self._exchange.lockstep or was_cut_off):  # `lockstep` is false in async mode
             return ()
         if trio.current_time() < self._retry_at:
             return ()
+        # A neighbour may be up to `lead` rounds ahead before this peer has to follow it.
         peers = self._bootstrapper.peers_to_follow(
             self._local.train_state(), lead=self._exchange.lead
         )
-        # With a plan, do not follow a single neighbour whose round cannot be right.
+        # A single neighbour may report a false round. The planner `doubts` one that cannot be so
+        # far ahead, for example because it has just mixed with this peer.
         return () if len(peers) == 1 and self._exchange.planner.doubts(peers[0]) else peers
 
     def goes_back(self, peers: tuple[str, ...]) -> bool:
-        """Whether the `peers` to follow are at an earlier round than this peer, so that its run has
-        to restart.
+        """Whether the `peers` to follow are at an earlier round, so that this peer's run has to
+        restart. After a network split, a small group that is far ahead follows the large one.
         """
         return max(map(self._local.view.round_of, peers)) < self._local.progress.position.round
 

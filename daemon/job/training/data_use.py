@@ -40,7 +40,7 @@ async def record_use(local: LocalPeer, board: JobBoard, config: Config, posted: 
     if job.trains_script or (job.statistics.script and not job.trains):
         source = "what the owner's script reads"
     details = {"for": " and ".join(purposes), "data": source, **_approval_of(board, posted)}
-    # A job may ask for a lower threshold for small cells.
+    # A job may ask for a lower threshold for small cells, which the owner approves separately.
     if requested_threshold := asked_threshold(job):
         is_lowered = board.approval.lowered_for == posted.run
         details["lower_threshold"] = (
@@ -52,8 +52,8 @@ async def record_use(local: LocalPeer, board: JobBoard, config: Config, posted: 
 async def record_change(
     local: LocalPeer, board: JobBoard, config: Config, posted: PostedJob, decision: str
 ) -> None:
-    """Record the `decision` on whether a run may use records that have changed. Does nothing if
-    `decision` is ''. Raises LearnerFailed.
+    """Record that the site's data for a study's totals have changed. The text `decision` says how,
+    and whether the run may use them; it is '' without a change. Raises LearnerFailed.
     """
     if decision:
         details = {"change": decision, **_approval_of(board, posted)}
@@ -80,11 +80,11 @@ def _approval_of(board: JobBoard, posted: PostedJob) -> dict[str, str]:
     approval = board.approval
     if posted.run == board.own_run:
         return {"approval": "submitted here"}
-    if not board.is_approved(posted):
+    if not board.is_approved(posted):  # it runs anyway, so the owner's setting needs no approval
         return {"approval": "not asked", "setting": f"learner.approve = {board.approve}"}
     if posted.run == approval.run:
         approval_kind = "of this run"
-    elif approval.kind:
+    elif approval.kind:  # the kind of later jobs that it covers, or ''
         approval_kind = "standing"
     else:
         approval_kind = "the same job again"

@@ -41,6 +41,7 @@ class JointModel:
         self._exchange = exchange
         self._counter = counter
         self._start_from = start_from
+        # Its `on_joined` and `on_replaced` tell a script's owner whose weights it starts from.
         self._first_weights = first
         self._last_taken = "", -1  # the last donor, and the round of its model
 
@@ -54,7 +55,7 @@ class JointModel:
                     f"the joint model of run {self._continued_run}. To start anew, submit the job"
                     " with --fresh"
                 )
-        await self._exchange.take_up_model()
+        await self._exchange.take_up_model()  # tells the others which model this peer has
 
     async def _take_later_model(self, own_state: TrainState) -> bool:
         """Try the neighbours whose joint model is later than this peer's, the latest first. Returns
@@ -64,8 +65,8 @@ class JointModel:
         states. Otherwise a peer that joins would train its first round in vain.
         """
         view = self._local.view
-        # A model is later if it has more rounds in this run, or else more rounds in earlier runs.
-        # `trained` counts both kinds of rounds.
+        # A model is later if it has more rounds in this run, or else more in `earlier` runs.
+        # `trained` is the sum of both.
         own_rank = (own_state.round, own_state.trained - own_state.round)
         ranks = {
             peer: (view.round_of(peer), view.earlier(peer))
@@ -102,7 +103,7 @@ class JointModel:
         is_first_model = not local.progress.position.round
         local.report("train.behind", {"round": local.progress.position.round})
         if (round := await self._take([donor])) is None:
-            self._exchange.on_not_given(donor)
+            self._exchange.on_not_given(donor)  # skips this donor for a while
             return True
         await self._exchange.take_up_model()
         # The same donor has given the same round again, and is still ahead. So its model is not
@@ -118,8 +119,8 @@ class JointModel:
         return True
 
     async def _take(self, donors: Sequence[str]) -> int | None:
-        """Take the model of the single donor in `donors`. Returns the model's round, or None if
-        this peer keeps its own model.
+        """Take the model of the single donor in `donors`, a list as `FirstWeights.choose` passes
+        it. Returns the model's round, or None if this peer keeps its own model.
         """
         round = await self._start_from(donors)
         if round is not None:
