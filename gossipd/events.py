@@ -41,12 +41,13 @@ WAKE_S = 1.0  # the timeout of one read; Windows handles Ctrl-C only between two
 
 
 def follow(target: Target, *, prefix: str, since: int | None) -> Iterator[DaemonEvent]:
-    """Carry out `Daemon.events`. An event of the kind `gap` is yielded whatever `prefix` is.
+    """Yield the events whose kind begins with `prefix`, and earlier ones after the number `since`.
+    An event of the kind `gap` stands for lost events, and is yielded whatever `prefix` is.
 
     Raises ControlError, also if the connection breaks or the token is revoked.
     """
     headers = target.headers()
-    host = headers.pop("Host")
+    host = headers.pop("Host")  # wsproto writes this header itself
     params = {"prefix": prefix, **({} if since is None else {"since": since})}
     request = {"jsonrpc": "2.0", "id": 1, "method": "events.subscribe", "params": params}
     with contextlib.closing(Websocket(target, host, headers)) as socket:
@@ -110,7 +111,7 @@ class Websocket:
         if self._state.state is ConnectionState.REMOTE_CLOSING:
             self._send(event.response())
         if event.code not in NORMAL_ENDS:
-            is_revoked = event.code == CloseReason.POLICY_VIOLATION
+            is_revoked = event.code == CloseReason.POLICY_VIOLATION  # the API token is revoked
             reason = event.reason or f"websocket code {int(event.code)}"
             message = f"the daemon ended the event stream: {reason}"
             raise ControlError(NOT_ALLOWED if is_revoked else UNREACHABLE, message)

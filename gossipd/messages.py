@@ -30,7 +30,7 @@ Tone = Literal["good", "quiet", "attention"]
 
 @dataclass(frozen=True, slots=True)
 class Remedy:
-    """One thing that the owner can do. A wording is '' where the remedy is impossible."""
+    """A remedy in both wordings. A wording is '' where the remedy is impossible."""
 
     terminal: str
     page: str
@@ -39,11 +39,11 @@ class Remedy:
 
 @dataclass(frozen=True, slots=True, init=False)
 class Message:
-    """What was found, and what the owner can do about it. An empty message is false."""
+    """An empty message is false."""
 
-    text: str
+    text: str  # the finding, in the terminal's wording
     remedies: tuple[Remedy, ...]
-    page: str  # the text as the page shows it
+    page: str  # the finding, in the page's wording
     field: str  # the page's form field beside which the message is shown, or ''
 
     def __init__(
@@ -52,8 +52,8 @@ class Message:
         """A remedy may be a plain string, which is then used for both wordings. Empty remedies are
         skipped.
 
-        `page` is the page's wording of `text`. Give it if `text` names a flag or a setting. If
-        `field` is '', the message is shown beside the first form field that a remedy names.
+        Give `page` if `text` names a flag or a setting. `field` is by default the first form field
+        that a remedy names.
         """
         worded = tuple(
             Remedy(remedy, page=remedy) if isinstance(remedy, str) else remedy

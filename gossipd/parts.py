@@ -25,6 +25,8 @@ _asked_at = 0.0
 
 @dataclass(frozen=True, slots=True)
 class _Settings:
+    """The settings of a job's table [partition] that the functions in `gossipd.splits` read."""
+
     parts: int
     alpha: float
     gamma: float
@@ -51,7 +53,11 @@ def part() -> tuple[int, int]:
 
 
 def asked_for_part_at() -> float:
-    """The Unix time at which this process first called `part` or `split`; 0 if it has not."""
+    """The Unix time at which this process first called `part` or `split`; 0 if it has not.
+
+    The laboratory gives other owners only the files that the script has written before that time,
+    such as downloads, because later ones may depend on the part.
+    """
     return _asked_at
 
 
@@ -93,6 +99,7 @@ def split(
         with torch.device("cpu"):  # the script may have another default device
             parts = RULES[kind](classes, _Settings(count, alpha, gamma, shards), seed)
     except CannotSplit as error:
+        # The error names a job's settings, which a script passes as arguments.
         advice = str(error).replace("partition.parts", "the owners").replace("partition.", "")
         raise ValueError(f"gossipd.split: {advice}") from None
     return sorted(parts[index].tolist())

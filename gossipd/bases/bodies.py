@@ -49,9 +49,10 @@ class Body(nn.Module):
 
 
 def network_in(folder: Path, maker: Any, config: Any) -> Any:
-    """Load a network of transformers without its head, by the Auto class `maker`. Raises BaseError
-    if the weights do not fit it.
+    """Load a network without its head. `maker` is a class of transformers, such as AutoModel.
+    Raises BaseError if the weights do not fit the network.
     """
+    # transformers has renamed this argument.
     dtype_argument = "torch_dtype" if imported("transformers").__version__ < "4.56" else "dtype"
     with _without_kernels():
         network, report = maker.from_pretrained(
@@ -65,7 +66,7 @@ def network_in(folder: Path, maker: Any, config: Any) -> Any:
         )
     mismatched = [key if isinstance(key, str) else key[0] for key in report["mismatched_keys"]]
     unloaded = [*report["missing_keys"], *mismatched]
-    # BERT's and ViT's pooler is the head of a task in pretraining, and many checkpoints lack it.
+    # Drop BERT's and ViT's pooler: it is a head for pretraining, and many checkpoints lack it.
     pooler = getattr(network, "pooler", None)
     if isinstance(getattr(pooler, "dense", pooler), nn.Linear):
         network.pooler = None
@@ -106,6 +107,7 @@ def _is_further_layer(network: Any, name: str) -> bool:
     """Check whether the unused tensor `name` belongs to a layer beyond the network's last layer.
     That shows a wrong config.json, whereas unused tensors of a head are expected.
     """
+    # For example, "bert.encoder.layer.12.output" has the parent "encoder.layer" and the index 12.
     match = re.match(r"(.*?)\.(\d+)\.", name.removeprefix(f"{network.base_model_prefix}."))
     if match is None:
         return False

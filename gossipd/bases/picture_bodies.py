@@ -45,7 +45,7 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
     timm = imported("timm")
     config = settings(folder, "config.json")
     name = str(config["architecture"])
-    pretrained = config.get("pretrained_cfg", config)
+    pretrained = config.get("pretrained_cfg", config)  # older files have these keys at the top
     # A name such as "hf-hub:…" would make timm load another model.
     if ":" in name or not timm.is_model(name):
         raise BaseError(f"timm {timm.__version__} has no {name!r:.80}; run pip install -U timm")
@@ -56,8 +56,8 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
         options.setdefault("in_chans", data_config["input_size"][0])
     if pooling := config.get("global_pool"):
         options.setdefault("global_pool", pooling)
-    # Build the network with its head, and remove the head afterwards. If some networks are built
-    # without a head, they also lack the layer before it.
+    # Build the network with its head, and remove the head afterwards. Some networks also lack the
+    # layer before the head if they are built without one.
     options["num_classes"] = config.get("num_classes", pretrained.get("num_classes", 0))
     network = timm.create_model(
         name, pretrained=False, pretrained_cfg_overlay=data_config, **options
@@ -74,6 +74,7 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
     shapes = {key: value.shape for key, value in network.state_dict().items()}
     fitting = {key: value for key, value in tensors.items() if shapes.get(key) == value.shape}
     # No tensor of the network may stay random, and only the head's tensors may stay unused.
+    # BatchNorm's counter of batches may be missing, because the features do not depend on it.
     refuse_unloaded([key for key in shapes.keys() - fitting if "num_batches_tracked" not in key])
     heads = network.pretrained_cfg.get("classifier") or ()
     refuse_spare([key for key in tensors.keys() - names_with_head if not key.startswith(heads)])
@@ -101,7 +102,7 @@ class _PooledPictures(Body):
         if (pooled := outputs.get("pooler_output")) is not None:
             return pooled.flatten(1)  # type: ignore[no-any-return]
         states: Tensor = outputs["last_hidden_state"]
-        if states.ndim == 4:
+        if states.ndim == 4:  # [n, channels, height, width]; else [n, tokens, features]
             return states.mean((2, 3))
         has_class_token = hasattr(getattr(self.network, "embeddings", None), "cls_token")
         return states[:, 0] if has_class_token else states.mean(1)
@@ -109,7 +110,7 @@ class _PooledPictures(Body):
 
 def of_transformers(folder: Path) -> tuple[Body, Views]:
     """Load a model of transformers. If the model reads both pictures and texts, as CLIP does, only
-    its half for pictures is loaded.
+    its encoder for pictures is loaded.
     """
     transformers = imported("transformers")
     config = transformers.AutoConfig.from_pretrained(folder, **LOCAL)
@@ -147,6 +148,7 @@ def of_transformers(folder: Path) -> tuple[Body, Views]:
 
 
 def _mode(channels: int) -> str:
+    """Return Pillow's name for grey or colour pictures."""
     if channels not in (1, 3):
         raise BaseError(f"it reads {channels} channels; take a base for grey or colour pictures")
     return "L" if channels == 1 else "RGB"

@@ -22,7 +22,7 @@ from gossipd.bases.text_bodies import PADDING
 from gossipd.inputs import columns as rules
 
 TOKENS = 512  # A longer text is cut. A shorter text is padded, and the body skips the padding.
-EVALUATED_AT_ONCE = 16
+EVALUATED_AT_ONCE = 16  # records
 
 
 class Tuned(nn.Module):
@@ -81,10 +81,10 @@ def maker(
     make: Callable[..., nn.Module], encoder: Encoder, columns: rules.Columns | None
 ) -> Callable[..., nn.Module]:
     """Return a function (input shape, outputs, **options) that makes the network. Each network gets
-    its own copy of the base's weights.
+    its own trainable copy of the body from `encoder`, which is the loaded base.
 
-    `make` makes the head, or the whole network if `takes_base(make)` is true. `columns` is the
-    job's `data.columns`, or None.
+    `make` makes the head, or the whole network if `takes_base(make)` is true. `columns` describes
+    the job's table, if it has one.
     """
 
     def make_network(input_shape: tuple[int, ...], outputs: int, /, **options: Any) -> Any:
@@ -102,7 +102,8 @@ def maker(
 
 def _starts(columns: rules.Columns) -> list[int]:
     """Return the index at which each text's token ids begin in a row of inputs."""
-    token_columns = rules.with_features(columns, TOKENS)
+    # A row has the inputs of each column that the model reads, in the order of `read_columns`.
+    token_columns = rules.with_features(columns, TOKENS)  # gives each text TOKENS inputs
     starts = []
     place = 0
     for name in rules.read_columns(token_columns):

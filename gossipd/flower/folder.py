@@ -1,7 +1,7 @@
 """Reads a Flower app's pyproject.toml, and gives all peers the same run config.
 
-The run config is shared as the config of an experiment (`gossipd.script.runs.config`). Flower
-itself is not imported.
+The run config is shared through `gossipd.config`, like a script's hyperparameters. Flower itself is
+not imported.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ def shared_run_config(defaults: Config) -> Config:
     names: dict[str, str] = {}  # Flower's name of each declared key
     for name, value in defaults.items():
         key = config_key(name)
-        reason = why_no_config({**declared, key: value})
+        reason = why_no_config({**declared, key: value})  # '' if it accepts them all
         if key in declared:
             reason = f"it has the same key as {names[key]}"
         if reason:

@@ -47,7 +47,7 @@ class Generators:
         if torch := sys.modules.get("torch"):
             torch.manual_seed(_hash(torch.initial_seed()))
         self._waiting = _States.read()
-        client.write()
+        client.write()  # undoes the seeding for the client
 
     @contextmanager
     def swapped(self) -> Iterator[None]:
@@ -81,7 +81,7 @@ class _States:
     numpy_bits: Any  # the BitGenerator, which an app can replace
     numpy: Any
     torch: _TorchStates | None  # None before PyTorch is imported
-    variables: dict[str, str]
+    variables: dict[str, str]  # the SEED_VARIABLES that are set
 
     @classmethod
     def read(cls) -> _States:
@@ -102,7 +102,8 @@ class _States:
             os.environ.pop(name, None)
         os.environ.update(self.variables)
         if torch := sys.modules.get("torch"):
-            if self.torch is None:  # the other side has imported it meanwhile
+            # The other side has imported PyTorch meanwhile, and may have seeded it. Start afresh.
+            if self.torch is None:
                 torch.manual_seed(secrets.randbits(64))
             else:
                 self.torch.write(torch)
@@ -124,7 +125,8 @@ class _TorchStates:
         return cls(torch.initial_seed(), torch.get_rng_state(), gpus)
 
     def write(self, torch: Any) -> None:
-        # PyTorch seeds a GPU at its first use with the last seed, which may be the other side's.
+        # Restore the seed too. PyTorch seeds a GPU at its first use with the last seed, which would
+        # otherwise be the other side's.
         torch.manual_seed(self.seed)
         torch.set_rng_state(self.cpu)
         for index, state in enumerate(self.gpus):

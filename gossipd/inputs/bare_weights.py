@@ -1,8 +1,8 @@
-"""Loads an exported model whose file has only weights, as up to protocol version 12.
+"""Loads an exported model without facts, as releases up to protocol version 12 wrote it.
 
-`gossipd.load` returns a `BareModel` for such a file, with guessed facts. The built-in networks
-(linear, mlp, cnn) are recognised by the names and shapes of their tensors. The shape of an input is
-taken from the records that the caller passes, and records are prepared as those old releases did.
+The built-in networks (linear, mlp, cnn) are recognised by the names and shapes of their tensors.
+The shape of an input is taken from the records that the caller passes. Records get the first
+version of the preparation (AS_STORED), as in those releases.
 """
 
 from __future__ import annotations
@@ -66,13 +66,14 @@ class BareModel(Model):
         self.facts["shape"] = shape
 
     def predict(self, given: Any) -> dict[str, float]:
-        """See `Model.predict`."""
+        """Return the model's answer for one record."""
         x = self.inputs(given)
         with torch.no_grad():
             return self.answer(self.network()(x))
 
     def _maker(self, factory: Any) -> Any:
-        if "outputs" not in self.facts:
+        """Return the function with which `Model.network` builds the network."""
+        if "outputs" not in self.facts:  # no built-in network was recognised
             raise ValueError(f"{WEIGHTS_ONLY}: give their module, model.network(module)")
         return super()._maker(factory)
 

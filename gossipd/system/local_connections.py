@@ -58,7 +58,7 @@ if sys.platform == "win32":
     is_address = loopback.is_address
 
     def widen(connection: Socket) -> None:
-        """Do nothing, because TCP widens its own buffers."""
+        """Do nothing, because TCP enlarges its send buffer by itself."""
 
 else:
 
@@ -103,7 +103,7 @@ else:
                 prepared.chmod(0o600)
                 self._socket.listen(backlog)
                 self._socket.setblocking(False)
-                self._file = prepared.stat()
+                self._file = prepared.stat()  # by which `close` recognizes its own socket file
                 prepared.replace(path)
             except BaseException:
                 self._socket.close()
@@ -125,7 +125,9 @@ else:
 
 
 def send_datagram(address: str, data: bytes) -> None:
-    """Send to a Unix datagram socket, such as systemd's. Raises OSError."""
+    """Send to a Unix datagram socket, such as systemd's. An `address` that begins with "@" is in
+    Linux's abstract namespace, and has no file. Raises OSError.
+    """
     if sys.platform == "win32":
         raise OSError(errno.EAFNOSUPPORT, "Windows has no Unix datagram sockets")
     else:

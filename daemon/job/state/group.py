@@ -94,9 +94,9 @@ class Group(Protocol):
     def average_exactly(self, but: frozenset[str] | None) -> None: ...
     # Send this peer's member entry to all members again. `part` claims a part of a shared data set.
     def describe_me(self, *, part: int = ...) -> None: ...
-    # Fetch blob number `version` of a neighbour's `stream`, for the job that `scope` names. The
-    # neighbour first describes the blob in an `Offer`, which `check` can refuse by raising
-    # FetchFailed. With `ahead`, the blob need not exist yet. Raises FetchFailed.
+    # Fetch blob number `version` of a neighbour's `stream`. `scope` is a run's id, or a file's
+    # digest. The neighbour first describes the blob in an `Offer`, which `check` can refuse by
+    # raising FetchFailed. With `ahead`, the blob need not exist yet. Raises FetchFailed.
     async def fetch(
         self,
         peer: str,

@@ -54,19 +54,19 @@ class Colours:
     @property
     def are_as_stored(self) -> bool:
         """Whether the conversion has no ground, profile or inversion. Then it gives the same pixels
-        as version 2 of the preparation.
+        as version 2 of the preparation, which had none of these.
         """
         return self.ground is None and self.profile is None and not self.is_negative
 
     def shown(self, part: Image) -> Image:
-        """Convert the picture, or a part of it, to RGB or L."""
+        """Convert the picture, or one of its `strips`, to RGB or L."""
         from PIL import Image
 
         if part.mode in WHITE:
             grey = numpy.asarray(part, numpy.float32) * (255 / (self.white or WHITE[part.mode]))
             grey = numpy.nan_to_num(grey, copy=False).clip(0, 255).round().astype(numpy.uint8)
             return Image.fromarray(255 - grey if self.is_negative else grey)
-        # The profile applies to the colours without the alpha channel.
+        # Apply the profile to the colours alone, and then blend them with the ground by the alpha.
         mode = "L" if part.mode in GREY else "RGB"
         opaque_mode = _opaque_mode(part)
         if part.has_transparency_data:

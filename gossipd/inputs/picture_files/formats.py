@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 DICOM = "DICOM"
 HEIC = "HEIC"
 AVIF = "AVIF"
-# The suffixes that count as pictures in version 1 of the preparation, in version 2, and later.
+# The suffixes that count as pictures in version 1 of the preparation, in version 2, and later
+# (SUFFIXES). A released version must keep reading the same files.
 FIRST_SUFFIXES = (".png", ".jpg", ".jpeg", ".bmp", ".gif", ".ppm", ".pgm", ".tif", ".tiff", ".webp")
 SECOND_SUFFIXES = (*FIRST_SUFFIXES, ".jpe", ".jfif", ".pnm")
 DICOM_SUFFIXES = (".dcm", ".dicom", ".ima")
@@ -30,13 +31,12 @@ PREAMBLE_BYTES = 128  # of a DICOM file, before "DICM"
 MAX_PIXELS = 160_000_000
 MAX_SIDE = 1_000_000
 LIMIT = f"the limit is {MAX_PIXELS:,} pixels and {MAX_SIDE:,} a side; save a smaller copy"
-# Numbers of TIFF tags. If a page's SUBFILE_TYPE has one of the bits in NO_PAGE, the page is only a
-# smaller copy of another page, or a mask.
+# Numbers of TIFF tags.
 SUBFILE_TYPE = 254
 BITS_PER_SAMPLE = 258
 PHOTOMETRIC = 262
 DESCRIPTION = 270
-NO_PAGE = 0b101
+NO_PAGE = 0b101  # the bits of SUBFILE_TYPE that mark a page as a smaller copy, or as a mask
 MAX_COPIES = 64  # a TIFF may have this many copies of its page in smaller sizes
 
 SEVERAL = Message(
@@ -49,8 +49,8 @@ SEVERAL = Message(
 )
 INSTALL_OR_CONVERT = "have it installed, or save the pictures as PNG"
 DEEP_COLOUR = "16-bit colour can be read only with 65535 as white; save it with 8 bits"
-# The error for each missing decoder. These texts appear in reports that go to other people. So they
-# do not use `install_command`, whose result has this machine's paths.
+# The error for each missing decoder. These texts appear in reports that go to other people, so
+# their commands must not contain this machine's paths.
 NEEDS = {
     DICOM: Message("DICOM needs pydicom", Remedy("pip install pydicom", page=INSTALL_OR_CONVERT)),
     HEIC: Message(
@@ -140,7 +140,8 @@ def tiff_tags(image: Image) -> Any:
 def _has_several_pages(image: Image) -> bool:
     if not getattr(image, "filename", "") or image.tell():
         return False  # the caller has made the image, or chosen a page
-    if image.format != "TIFF":  # cameras append a preview or a depth map to a JPEG, as MPO
+    # MPO counts as one picture: it is a JPEG to which a camera has added a preview or a depth map.
+    if image.format != "TIFF":
         return bool(image.format != "MPO" and getattr(image, "is_animated", False))
     # In a large stack, ImageJ writes TIFF tags only for the first page, and gives the number of
     # pages in the description.

@@ -48,9 +48,10 @@ class _Piece:
 
 @dataclass(frozen=True, slots=True)
 class Lasting:
-    """Flat tensors that stay valid after the step, so that `Lookahead` needs no copies.
+    """Flat tensors that stay valid after the step. With them, `Lookahead.add` need not copy the old
+    weights and the masked shift for `take_back`.
 
-    - `weights`: the weights in shared memory. Pieces that the script has changed since are copied;
+    - `weights`: the old weights, in shared memory. The script may have changed its own since;
     - `gradient`: a tensor that will hold the step's uncorrected gradient after the step.
     """
 
@@ -62,7 +63,9 @@ class Lookahead:
     """The lookahead of one bucket, during one step."""
 
     def __init__(self, bucket: Bucket, weights: Sequence[Tensor | None]) -> None:
-        """`weights` has None for the bucket's tensors that take no part."""
+        """`weights` are the tensors that `bucket` gathers into one flat tensor, with None for those
+        that get no lookahead.
+        """
         self._bucket = bucket
         self._weights = weights
         self._pieces: list[_Piece] = []
@@ -82,6 +85,7 @@ class Lookahead:
         columns = zip(pieces(flat), shifts, pieces(gradient), strict=True)
         for index, (values, shift, piece_gradient) in enumerate(columns):
             masked = _Piece(values, shift, piece_gradient).masked()
+            # Copy a piece only if shared memory does not have its current weights.
             if lasting_pieces and _are_equal(values, lasting_pieces[index].before):
                 self._pieces.append(lasting_pieces[index])
             else:
@@ -104,6 +108,7 @@ class Lookahead:
         self._bucket.scatter(flat, parts)
 
     def _parts(self) -> list[Tensor | None]:
+        """Return this process's shard of each weight, without a copy."""
         return [None if weight is None else local_shard(weight) for weight in self._weights]
 
 

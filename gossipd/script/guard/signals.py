@@ -37,7 +37,7 @@ class StepSignals:
 
     def __init__(self, norms: GradientNorms, ranks: Ranks) -> None:
         self.steps_since_gradient = math.inf
-        """How many steps have been read since the last one that showed a gradient."""
+        """How many steps have been read since the last one whose gradient was measured."""
         self._norms = norms
         self._ranks = ranks
         self._losses: list[Any] = []
@@ -49,7 +49,7 @@ class StepSignals:
 
     @property
     def lacks_losses(self) -> bool:
-        """Whether too many losses were missing at the last `read`."""
+        """Whether gradients are used in place of losses, as of the last `read`."""
         return self._missing_losses > 1
 
     @property
@@ -59,7 +59,7 @@ class StepSignals:
         return self._ranks.count == 1 and all(map(is_on_host, unread))
 
     def begin_turn(self) -> None:
-        """Measure the next step, unless the script is known to report losses."""
+        """Measure the next step's gradient, unless the script is known to report losses."""
         self._norms.is_on = bool(self._missing_losses) or not self._steps_with_loss
 
     def end_turn(self, *, goes_on: bool) -> None:
@@ -68,25 +68,23 @@ class StepSignals:
         """
         self._losses.clear()
         self._gradients.clear()
-        self._norms.take()
+        self._norms.take()  # discards the measured norms
         self._unread_steps = 0
         if not goes_on:
             self._norms.is_on = False
 
     def add_loss(self, loss: Any) -> None:
-        """Note a step's loss."""
         self._losses.append(loss)
 
     def add_steps(self, count: int) -> None:
-        """Note that the script has taken further steps, and their largest gradient."""
+        """Count further steps, and keep the largest gradient norm that was measured in them."""
         self._unread_steps += count
         self._gradients.append(self._norms.take())
         # Measure the next gradient only if some step, read or unread, still lacks its loss.
         self._norms.is_on = self._missing_losses + self._unread_steps > len(self._losses)
 
     def read(self) -> Readings:
-        """Read the new losses, and the gradients if `lacks_losses`. All processes call
-        this."""
+        """Read the new losses, and the gradients if `lacks_losses`. All processes call this."""
         losses = self._read_losses()
         missing = self._unread_steps - len(losses)
         self._missing_losses = max(0, self._missing_losses + missing)
@@ -112,6 +110,7 @@ class StepSignals:
     def _read_gradients(self) -> list[float]:
         """Return each step's largest value over the devices. Steps without a value are left out."""
         values = iter(read_scalars(list(chain.from_iterable(self._gradients))))
+        # A step without a value gets −inf, so that all processes compare the same steps.
         squares = [max(islice(values, len(parts)), default=-math.inf) for parts in self._gradients]
         squares = self._ranks.largest(squares)
         for square in squares:

@@ -26,7 +26,7 @@ OnCall = Callable[[list[Any]], None]
 CALL_ATTRIBUTE = "_compiled_call_impl"  # if a module has it, `__call__` calls only this
 
 _lock = threading.Lock()
-_watched_classes = Counter[type]()  # for each diverted class, the blocks that are watching it
+_watched_classes = Counter[type]()  # for each class, the number of open `_divert_class` blocks
 _watchers: dict[int, OnCall] = {}  # by the id of the module
 
 
@@ -44,22 +44,26 @@ def uncompiled(function: F) -> F:
 
 
 def uncompiled_lazily(function: F) -> F:
-    """Like `uncompiled`, but the function's first call loads the compiler."""
+    """Like `uncompiled`, for a hook that is registered before the compiler may be loaded. The
+    hook's first call loads it.
+    """
     hidden: F = sys.modules["torch"]._disable_dynamo(function)  # noqa: SLF001
     return hidden
 
 
 def passed_over(function: F) -> F:
-    """Make the compiler skip this function itself. It may still compile what the function calls."""
+    """Hide only this function from the compiler, not what it calls. This is for a wrapper around
+    the script's own code, which should still be compiled.
+    """
     if _is_loaded():
         sys.modules["torch._dynamo"].eval_frame.skip_code(function.__code__)
     return function
 
 
 def hide_methods(cls: type, *names: str) -> None:
-    """Make methods `uncompiled`. A decorator cannot: scripts may import gossipd before torch."""
+    """Make methods `uncompiled`. A decorator would run at import, maybe before torch is loaded."""
     for name in names:
-        if not hasattr(method := getattr(cls, name), "__wrapped__"):
+        if not hasattr(method := getattr(cls, name), "__wrapped__"):  # not hidden yet
             setattr(cls, name, uncompiled(method))
 
 

@@ -10,9 +10,8 @@ The laboratory writes the file SETUP, with these keys:
   the same way;
 - `own_seed`: torch's seed from `attach` on, unless the script has replaced the shared seed.
 
-The script writes the file PROPOSAL. It has the fitted job, and the facts on which the choice of the
-algorithm depends. The laboratory listens for the scripts once it has read the first owner's
-proposal.
+The script writes the file PROPOSAL. It has the fitted job, and what the laboratory needs to choose
+the algorithm. The laboratory listens for the scripts once it has read the first owner's proposal.
 """
 
 from __future__ import annotations
@@ -58,8 +57,9 @@ class Laboratory:
         self._folder = folder
         self._job = fitter.fitted(setup["job"])
         self._trained = trained
-        self._wanted_steps = fitter.steps
-        # When the script has asked gossipd which part of a shared data set is this owner's.
+        self._wanted_steps = fitter.steps  # of the whole run; 0 if unknown
+        # The time at which the script asked for its part of the data. The laboratory gives other
+        # owners only the files that it wrote before, such as downloads.
         self._asked_for_part_at = asked_for_part_at()
         self._has_connected = False
         parameters = [weight for weight in trained.exchanged_parameters() if weight.requires_grad]
@@ -102,8 +102,8 @@ class Laboratory:
             raise SystemExit(f"gossipd: {IS_PRIVATE if is_private else SEVERAL_PROCESSES}")
         proposal = {
             "job": self._job,
-            "uncorrected": hello.why_uncorrected or "",
-            "has_samples": hello.samples > 1,  # 1 stands for an unknown number
+            "uncorrected": hello.why_uncorrected or "",  # why `scaffold` cannot correct it
+            "has_samples": hello.samples > 1,  # its size; 1 stands for an unknown one
             "has_gradients": self._has_gradients,
             # False for a Flower client, which trains a whole round in one call.
             "has_single_steps": hello.follows_clock,

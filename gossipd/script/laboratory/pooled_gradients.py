@@ -1,8 +1,8 @@
 """Replaces a script's gradients by the mean of all owners', for the pooled baseline.
 
 As with DistributedDataParallel, the gradients are averaged at the end of each backward pass. So
-clipping and a GradScaler see the mean. They are averaged again before each optimizer step. So
-owners that accumulate different numbers of batches wait for each other there.
+clipping and a GradScaler see the mean. They are averaged again before each optimizer step, because
+owners may accumulate different numbers of batches, and must meet there.
 
 The script and the laboratory (`learner.lab.scripts.pooling`) exchange these messages:
 - `pool`, from the script, passes a segment of float32 values: the gradients of all parameters, and
@@ -60,7 +60,7 @@ class PooledGradients:
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
-        """Pool nothing in this block."""
+        """Pool nothing in this block, as during an evaluation."""
         self._is_paused = True
         try:
             yield

@@ -23,14 +23,14 @@ class Losses:
 
     def __init__(self) -> None:
         self._sums: dict[str, Any] = {}  # by the loss's name, or TOTAL
-        self._count = 0
-        self._first: Any = None
+        self._count = 0  # the turn's calls of `add`
+        self._first: Any = None  # the turn's first loss
         self._step_sum: Any = 0.0
         self._step_count = 0
 
     def add(self, loss: Any) -> None:
-        """Add a step's loss. Raises TypeError for anything but a number, a tensor with one value,
-        or a dictionary of these.
+        """Add a loss to both periods. Raises TypeError for anything but a number, a tensor with one
+        value, or a dictionary of these.
         """
         if not isinstance(loss, Mapping):
             self._add(TOTAL, _as_scalar(loss))
@@ -54,7 +54,7 @@ class Losses:
         return total if count == 1 else total / count
 
     def is_finite(self) -> bool:
-        """Check the turn's losses. Waits for the device."""
+        """Whether all of the turn's losses are finite. Waits for the device."""
         return math.isfinite(float(self._sums.get(TOTAL, 0.0)))
 
     def first(self) -> float | None:
@@ -107,7 +107,7 @@ def _as_scalar(loss: Any) -> Any:
     """Return a number, or a detached scalar of the loss's framework with at least 32 bits."""
     if isinstance(loss, float | int):
         return loss
-    if hasattr(loss, "detach") and not loss.ndim:  # the usual case, in a few microseconds
+    if hasattr(loss, "detach") and not loss.ndim:  # a torch scalar: the usual case comes first
         return loss.detach() if loss.dtype.itemsize >= 4 else loss.detach().float()
     shape = getattr(loss, "shape", ())
     if not hasattr(loss, "__float__") or any(size != 1 for size in shape):
@@ -120,6 +120,7 @@ def _as_scalar(loss: Any) -> Any:
         )
     if hasattr(loss, "detach"):
         return _as_scalar(loss.reshape(()))
+    # Read numpy's values and unknown types at once. Arrays of JAX and MLX stay on their device.
     if type(loss).__module__ == "numpy" or not hasattr(loss, "__array_namespace__"):
         return float(loss.reshape(()) if shape else loss)
-    return loss.reshape(()).astype(loss.__array_namespace__().float32)  # JAX, MLX
+    return loss.reshape(()).astype(loss.__array_namespace__().float32)

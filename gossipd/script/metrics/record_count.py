@@ -13,8 +13,8 @@ Rules kept here:
   pixels or over unequal batches does not, and then the number of records is unknown;
 - the highest estimate so far is kept as long as the number of rows stays the same, because an
   accuracy of 450/500 alone would prove only 10 records;
-- the estimate is at most the sum of the batch sizes. A batch of sequences may have its records on
-  the first or on the second axis, so the shorter axis is taken as its size.
+- the estimate is at most the sum of the batch sizes. Rows are counted on the first axis, but a
+  batch of sequences may have its records on the second. So the shorter axis is its size.
 
 The estimate can be too high in two cases. Copies of a record that get their own predictions, as in
 augmentation, look like separate records. And a rounded accuracy, or a mean over labels, may by
@@ -68,7 +68,7 @@ class RecordCounter:
             self._max_denominator = 0
 
     def stop(self) -> None:
-        """Stop watching the models."""
+        """Stop watching for good, because the script's metrics need no estimate."""
         self._models = ()
 
     def min_records(self, accuracy: float) -> int:
@@ -99,8 +99,8 @@ class _BatchCounter:
 
 
 def _batch_size(inputs: Iterable[Any]) -> tuple[int, int]:
-    """Return the length of the first axis and the batch size of the first tensor among a model's
-    inputs. A one-dimensional tensor counts as one record.
+    """Return the rows and the batch size of the first tensor among a model's inputs. A
+    one-dimensional tensor counts as one record.
     """
     for value in inputs:
         if isinstance(value, Mapping):

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
     from gossipd.script.processes.ranks import Ranks
 
-# Earlier releases compare about this many values of each frozen tensor.
-COMPARED_VALUES = 4096
+COMPARED_VALUES = 4096  # about this many values of a frozen tensor are in its sample
+# A property with more or longer strings is sent as a digest.
 MAX_STRINGS = 2000
 MAX_STRING_LENGTH = 80
 
@@ -58,7 +58,9 @@ def frozen_hashes_of(model: Any, ranks: Ranks, excluded: Iterable[int] = ()) -> 
 
 
 def optional_properties_of(model: Any, tokenizer: Any) -> dict[str, list[str]]:
-    """Return the labels, vocabulary and adapter settings of a Hugging Face model as properties."""
+    """Return the labels, vocabulary and adapter settings of a Hugging Face model as properties.
+    They are optional: only peers that both have one compare it.
+    """
     return {name: _shortened(strings) for name, strings in meaning_of(model, tokenizer).items()}
 
 
@@ -88,8 +90,8 @@ def _replaced_by_peft(model: Any) -> set[int]:
 def _frozen_weights(
     model: Any, ranks: Ranks, excluded: Container[int] = ()
 ) -> Iterator[tuple[str, torch.Tensor]]:
-    """Yield each frozen weight in a form that peers can compare: named without wrappers, and
-    gathered if it is sharded."""
+    """Yield each frozen weight in a form that peers can compare: as a plain tensor, gathered if it
+    is sharded, and named without the prefixes of wrappers, such as DDP's "module."."""
     for module in modules_of(model):
         for name, weight in module.named_parameters():
             if not weight.requires_grad and id(weight) not in excluded:
@@ -144,7 +146,6 @@ def _to_string(value: Any) -> str:
 
 
 def _shortened(strings: list[str]) -> list[str]:
-    """Return the strings, or their number and digest if they are too long to send."""
     if len(strings) <= MAX_STRINGS and all(len(string) <= MAX_STRING_LENGTH for string in strings):
         return strings
     digest = hashlib.sha256(json.dumps(strings).encode()).hexdigest()[:16]

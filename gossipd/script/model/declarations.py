@@ -26,10 +26,10 @@ COMPUTED_FROM = ("_orig", "_v")
 
 
 class Declarations:
-    """A script's model, and the modules, tensors and patterns of names that it declares."""
+    """A script's model and its entries."""
 
     def __init__(self, model: Any, *, shared: Any = (), personal: Any = ()) -> None:
-        """Raises TypeError for what is no entry, and Refused for a pattern that matches nothing."""
+        """Raises TypeError for an invalid entry, and Refused for a pattern that matches nothing."""
         self._original_model = model
         shared = _entries("shared", shared)
         self._personal = _entries("personal", personal)
@@ -45,19 +45,19 @@ class Declarations:
             entry for entry in shared if self._tensors_of([entry]).keys() <= ids_in_model
         ]
         outside = [entry for entry in shared if self._tensors_of([entry]).keys() - ids_in_model]
-        # An entry outside the model, such as a loss, is added to the model. If it has trained
-        # weights, its frozen ones count as pretrained and are not sent, as in the model itself. If
-        # it is wholly frozen, the script can only have meant to share its frozen weights.
+        # An entry outside the model, such as a loss module, is added to the model. That exchanges
+        # its trained weights, and its frozen ones count as pretrained. But if the entry is wholly
+        # frozen, the script can only have meant to share its frozen weights.
         self._shared += [entry for entry in outside if not self._is_trained(entry)]
         self.model = _extended(model, outside) if outside else model
         """The script's model, extended by the shared modules and tensors outside it."""
 
     def shared(self) -> dict[int, Tensor]:
-        """Return the tensors that are exchanged even if they are frozen, by their ids."""
+        """Return the shared tensors, by `id()`."""
         return self._tensors_of(self._shared)
 
     def personal(self) -> dict[int, Tensor]:
-        """Return the tensors that may differ between owners, by their ids."""
+        """Return the personal tensors, by `id()`."""
         return self._tensors_of(self._personal)
 
     def check(self, exchanged: Iterable[Tensor]) -> None:
@@ -104,7 +104,7 @@ class Declarations:
 def named_tensors(model: Any) -> Iterator[tuple[str, Tensor]]:
     """Yield the parameters, the buffers, and the tensors that are plain attributes of layers. With
     several models, the names have no prefix for the model."""
-    if isinstance(model, Mapping) and not modules_of(model):
+    if isinstance(model, Mapping) and not modules_of(model):  # a dictionary of tensors or arrays
         yield from model.items()
     for root in filter(_is_module, modules_of(model)):
         from torch import Tensor
@@ -129,7 +129,7 @@ def _is_entry(entry: Any) -> bool:
 
 
 def _entries(option: str, argument: Any) -> list[Any]:
-    """Convert the argument `option` of `attach`, which is one entry or several, to a list."""
+    """Convert one entry or several to a list. `option` is the argument's name, for the error."""
     entries = (
         [argument] if _is_entry(argument) or not isinstance(argument, Iterable) else list(argument)
     )

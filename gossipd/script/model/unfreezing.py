@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class TrainedModel:
-    """The part of a script's model that is trained and exchanged, which may grow."""
+    """A script's model. `weights` copies its exchanged tensors to the flat vector and back."""
 
     def __init__(self, model: Any, ranks: Ranks, *, shared: Any = (), personal: Any = ()) -> None:
         """`shared` and `personal` are the arguments of `gossipd.attach`. Raises Refused if there is
@@ -39,13 +39,13 @@ class TrainedModel:
         self.weights: Weights = weights_of(self._model, ranks, say, self.declared.shared())
         self.declared.check(self.exchanged())
         self.modules = modules_of(self._model)
+        # The hello reports the next three. With secure aggregation, the learner refuses weights
+        # that would bring this owner's steps into the joint model unmasked.
         self.has_grown_before = False
         self.has_stepped = False
         """Whether the weights are known to be trained on this owner's records."""
         self.are_new_layers_untrained = False
-        """Whether the layers that were added last are known to be untrained on this owner's
-        records.
-        """
+        """Whether the layers that were unfrozen last are known to be untrained on them."""
         self._originals: dict[str, torch.Tensor] = {}
         # False until `before_step` is called, which needs `keep_originals` and a torch optimizer.
         self._has_seen_optimizer = False
@@ -68,7 +68,6 @@ class TrainedModel:
                 self._originals[name] = weight.detach().clone()
 
     def after_step(self) -> None:
-        """Note that the weights were trained on this owner's records."""
         self.has_stepped = True
         self.are_new_layers_untrained = False
 
@@ -104,7 +103,7 @@ class TrainedModel:
             original = self._originals.pop(name)
             if original.shape == new[name].shape:
                 new[name].detach().copy_(original)
-            else:
+            else:  # the script has replaced the layer, so it cannot be reset
                 self.are_new_layers_untrained = False
         # `weights_of` takes only parameters that require gradients. So parameters that were trained
         # before, and are frozen now, are unfrozen for that call.
@@ -130,11 +129,11 @@ class TrainedModel:
         }
 
     def tensors(self) -> list[torch.Tensor]:
-        """Return the tensors that an optimizer of this model can have."""
+        """Return all that an optimizer can have: the `parameters`, or the dictionary's values."""
         return list((self.parameters() or self._model).values())
 
     def exchanged(self) -> list[torch.Tensor]:
-        """The torch tensors of `weights`."""
+        """Return the exchanged parameters and buffers; none if they are not torch tensors."""
         return self.weights.tensors() if isinstance(self.weights, Tensors) else []
 
     def exchanged_parameters(self) -> list[torch.Tensor]:

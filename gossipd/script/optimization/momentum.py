@@ -29,7 +29,7 @@ class QuasiGlobalMomentum:
 
     def __init__(self, optimizers: Optimizers) -> None:
         self._script_optimizers = optimizers
-        # The indices of the optimizers that have taken no step in this round.
+        # The indices of the optimizers that still need `_move_momentum` in this round.
         self._not_yet_stepped: set[int] = set()
         self._hook_optimizers()
 
@@ -59,7 +59,7 @@ class QuasiGlobalMomentum:
         self._momentum = {}
 
     def begin_round(self, mu: float) -> None:
-        """Update m with μ = `mu`, and give it to the optimizers. Load the mixed weights first."""
+        """Update m, and give it to the optimizers. The script must have the mixed weights."""
         import torch
 
         if self._optimizers != self._script_optimizers.all:
@@ -78,7 +78,7 @@ class QuasiGlobalMomentum:
 
     @property
     def beta(self) -> float:
-        """The optimizer's momentum factor, 0 if its momentum is not replaced."""
+        """SGD's own setting `momentum`, such as 0.9; 0 if its momentum is not replaced."""
         return float(self._optimizers[-1].param_groups[0]["momentum"]) if self._is_nesterov else 0.0
 
     def rescale(self, *, carry: float, counts: float) -> None:
@@ -145,7 +145,9 @@ class QuasiGlobalMomentum:
 
 
 def _move_momentum(optimizer: torch.optim.Optimizer) -> None:
-    """Follow a `model.to(…)` after `attach`, which does not move an optimizer's state."""
+    """Give the momentum its weight's device and dtype. The script may have called `model.to(…)`
+    after `attach`, which does not move an optimizer's state.
+    """
     for weight, state in optimizer.state.items():
         if state.get("momentum_buffer") is not None:
             state["momentum_buffer"] = state["momentum_buffer"].to(weight.device, weight.dtype)

@@ -1,8 +1,8 @@
 """Reads, changes and copies the state of a script's optimizers, whichever library has made them.
 
 The guard needs this to undo steps. Rules kept here:
-- a subclass of Tensor, such as torchao's, may support only the operations that its library needs.
-  So its values are changed in a plain copy, and written back (`gossipd.script.subclasses`);
+- a *wrapper* is a subclass of Tensor with its own operations, such as torchao's. It may support
+  only a few, so its values are changed in a plain copy, and written back;
 - bitsandbytes stores 8-bit codes, and a scale for each block of codes. This module treats the
   scales as the state's values: changing a scale scales its whole block;
 - `ExactCopy` copies the stored bits, because quantizing the values again could change them.
@@ -55,7 +55,7 @@ def weight_states(optimizers: Iterable[Any]) -> Iterator[WeightState]:
 
 
 def dense_tensors(entries: dict[str, Any]) -> dict[str, Tensor]:
-    """Return this process's shards of the dense tensors in a state, without the empty ones."""
+    """Return this process's non-empty shards of a state's dense, real-valued tensors."""
     import torch
 
     parts = {
@@ -98,13 +98,14 @@ class ExactCopy:
     def of_all(cls, tensors: Sequence[Tensor]) -> list[ExactCopy]:
         """Copy many tensors in large buckets, so that the CPU seldom waits for the device."""
         stored = [_stored_parts(tensor) for tensor in tensors]
-        # `on_host` changes the order, so each copy is found again by its original's id.
+        # `on_host` moves dense, plain tensors to the CPU, in any order. So each goes with its id.
         dense = (
             (part, id(part))
             for parts in stored
             for part in parts
             if is_ordinary(part) and not is_wrapper(part)
         )
+        # Its results may be views of the originals, so clone them.
         copies = {key: values.clone() for values, key in on_host(dense, MAX_VALUES // 4)}
         # A tensor with a part that could not be moved in a bucket is copied by itself.
         return [

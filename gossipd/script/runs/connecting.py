@@ -56,8 +56,10 @@ def connect_to_learner(
     """Wait for the script's run and its learner, and connect. Raises NotRunning or Refused."""
     waiting = Waiting()
     while True:
-        refuse_if_preempted()
-        location = request.locate(hello)  # another job may arrive while the script waits
+        refuse_if_preempted()  # a script that a scheduler is stopping must not wait
+        # Ask for the run in each pass, because another job may arrive meanwhile. `location` has the
+        # run, or the `reason` why the script must wait for it.
+        location = request.locate(hello)
         if not location.reason:
             addressed = replace(hello, run=location.run, is_run_finished=location.is_finished)
             if (attachment := try_to_connect(target, weights, addressed)) is not None:
@@ -103,7 +105,7 @@ def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> 
         ) from None
     shapes = [*weights.parameters, *(weights.buffers if welcome.exchanges_buffers else ())]
     size_bytes = BYTES_PER_VALUE * dimension(shapes)
-    # Daemons up to 0.5.0 do not name the segments.
+    # Daemons up to 0.5.0 do not name the segments, and pass them in the order of `released_names`.
     names = welcome.segment_names or released_names(
         has_delay=len(channel.segments) > 1, corrects=welcome.corrects_gradients
     )
@@ -112,8 +114,8 @@ def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> 
 
 
 def _why_waiting(target: Target) -> str:
-    """Why no learner accepts a script now. Raises NotRunning without a daemon, and Refused if the
-    network trains a built-in model."""
+    """Ask the daemon why no learner accepts a script now. Raises NotRunning without a daemon, and
+    Refused if the network trains a built-in model."""
     try:
         job = call(target, "job.show")["job"]
         status = call(target, "train.status")
@@ -148,7 +150,7 @@ def _why_no_turn(target: Target) -> str:
 
 
 def _wait_reason_of(status: TrainStatus) -> str:
-    if wait := status.get("script_wait"):  # older daemons lack the key
+    if wait := status.get("script_wait"):  # the daemon's wording for scripts; older ones lack it
         return wait
     reason = f" ({status['reason']})" if status["reason"] else ""
     finding = f"the daemon is {status['state']}{reason}"

@@ -33,10 +33,8 @@ SUPERVISED = "GOSSIPD_SUPERVISED"
 
 @dataclass(frozen=True)
 class Attachment:
-    """One connection to the learner.
-
-    `channel` and `segments` are None in all processes but the first. `why_waiting` asks the daemon
-    why the learner sends nothing.
+    """`channel` and `segments` are None in all processes but the first. `why_waiting` asks the
+    daemon why the learner sends nothing.
     """
 
     welcome: Welcome
@@ -61,8 +59,8 @@ class Connection:
     def attach_again(self, *, waits: bool) -> Attachment | None:
         """Connect again, and return the new attachment. Raises Refused.
 
-        If no daemon runs, return None, or keep trying if `waits` is true. A private script waits,
-        because the daemon has to count each of its steps.
+        If no daemon runs, return None, or keep trying if `waits` is true. The script of a private
+        job waits, because the daemon has to count each of its steps in the privacy budget.
         """
         assert self.attach is not None
         while True:
@@ -92,7 +90,6 @@ class Connection:
             )
 
     def drop(self) -> None:
-        """End the current attachment."""
         if self._channel is not None:
             self._channel.close()
         self.attachment = None
@@ -100,7 +97,8 @@ class Connection:
     def receive(self, *, wait: bool, together: bool = False) -> Message | None:
         """Return the learner's next message. Without `wait`, return None if nothing has arrived.
 
-        With `wait` or `together`, all processes must call this, and all get the message.
+        With `wait` or `together`, all processes must call this, and all get the message. They get
+        `finish` if the script is *preempted*: a scheduler such as Slurm is stopping it.
         """
         message = None
         if (channel := self._channel) is not None:
@@ -125,7 +123,9 @@ class Connection:
                 return message
 
     def send(self, kind: str, **fields: Any) -> None:
-        """Send the learner a message. A preempted script never says that its training `ends`."""
+        """Send the learner a message. A preempted script never says that its training `ends`,
+        because the job would end for good once all scripts have said so.
+        """
         if fields.get("ends") and preemption.is_preempted():
             return
         self._last_sent_at = time.monotonic()

@@ -28,10 +28,10 @@ class LocalSteps:
         self._guard = handover.guard
         self._optimizers = optimizers
         self._ranks = ranks
-        self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
+        self._momentum: QuasiGlobalMomentum | None = None  # only with the algorithm `qg-dsgdm`
         self._steps_at_last_loss = 0  # `steps.taken` when the guard last got a loss
-        # Two ways to apply a factor to the learning rate: within the optimizer's step or, if
-        # gossipd knows no optimizer, by scaling the change of the weights after each step.
+        # Rounds by the clock multiply the learning rate by a factor: within the optimizer's step
+        # or, if gossipd knows no optimizer, by scaling the change of the weights after each step.
         self._rate_scaler = RateScaler(optimizers)
         self._step_scaler = StepScaler(handover.writable)
 
@@ -39,23 +39,25 @@ class LocalSteps:
         """Prepare the optimizers and the guard for a turn. The script has the mixed weights."""
         self.steps.per_round = turn.steps
         self.steps.per_turn = turn.total_steps
-        if turn.delay:
+        if turn.delay:  # the steps of the overlap after this turn
             self._handover.expect_overlap(attachment)
         if turn.discards and self._optimizers is not None:  # the learner has undone the last turn
             drop_momentum(self._optimizers.all)
-        if turn.mu and self._optimizers is not None:
+        if turn.mu and self._optimizers is not None:  # the μ of `qg-dsgdm`
             self._momentum = self._momentum or QuasiGlobalMomentum(self._optimizers)
             self._momentum.begin_round(turn.mu)
+        # Load the correction of `scaffold`, and the factor by which it shortens the steps.
         self._handover.take_correction(
             attachment, is_zero=not turn.corrected, step_factor=turn.factor
         )
-        # The scaler's hook must follow the momentum's hook, which has to see the script's own rate.
+        # A turn by the clock lasts `seconds`, and `share` is its factor for the learning rate. The
+        # scaler's hook must follow the momentum's hook, which has to see the script's own rate.
         if turn.seconds:
             self._rate_scaler.begin_turn(turn.share, self._handover.exchanged())
             if self._optimizers is None:
                 self._step_scaler.begin_turn(turn.share)
         if turn.judges:
-            self._guard.begin_turn(attachment, turn.norm)
+            self._guard.begin_turn(attachment, turn.norm)  # the norm of the model's parameters
         self.steps.start_clock(turn.seconds)
 
     def after_step(self) -> None:
@@ -97,7 +99,7 @@ class LocalSteps:
             self.steps.taken = 0
             self._guard.end_turn()
         self._guard.conclude()
-        self._handover.forget_measurements()
+        self._handover.forget_measurements()  # the script may have changed the weights since
 
     def end_turn(self, attachment: Attachment) -> Message:
         """Return the fields of `done` (`gossipd.script.protocol`), and reset the counters."""
@@ -106,7 +108,7 @@ class LocalSteps:
         first_loss = self.losses.first()
         loss, named_losses = self.losses.take()
         finite = not steps or self._handover.are_finite(attachment)
-        sizes = self._handover.measure(attachment) if steps else None
+        sizes = self._handover.measure(attachment) if steps else None  # norms for the guard
         steps_s, step_s = self.times.take(self.steps.taken)
         done = {
             "steps": steps,
@@ -120,11 +122,12 @@ class LocalSteps:
             "discarded": guard.discarded,
             "figures": named_losses | self.metrics.take(),
             "finite": finite,
+            # Each scaler returns the factor that it has applied, or 1.
             "share": self._rate_scaler.end_turn() * self._step_scaler.end_turn(),
             "momentum": 0.0 if self._momentum is None else self._momentum.beta,
         }
-        # If the guard has switched models or changed the optimizer, the turn has no valid mean
-        # gradient.
+        # If the guard has switched models or changed the optimizer, the turn's mean gradient is not
+        # valid for `scaffold`.
         if guard.has_interfered:
             self._handover.end_correction()
         # Only the first process can measure how far the turn has moved the weights.
@@ -146,7 +149,7 @@ class LocalSteps:
         self._handover.end_correction()
 
     def forget_steps(self) -> None:
-        """Count steps and losses from zero."""
+        """Count steps and losses from zero, because the script attaches or goes on alone."""
         self.times.take(0)  # resets the times
         self.steps.taken = 0
         self.losses = Losses()
