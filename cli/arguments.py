@@ -1,4 +1,7 @@
-"""Helpers for argparse that both programs, gossipd and gossipctl, share."""
+"""Helpers for argparse that both programs, gossipd and gossipctl, share.
+
+Slow modules are imported where they are used, so that --help does not wait for them.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +57,7 @@ def _about_unknown(program: str, word: str, words: Sequence[str], declared: Coll
     `words` are the typed arguments, and `declared` the parser's commands. `program` may include a
     command, as in "gossipctl job".
     """
-    import difflib  # imported here: --help should not wait for it
+    import difflib
 
     program_of: dict[str, str] = {}  # for each command, the program that has it
     if program in PROGRAMS:
@@ -104,7 +107,7 @@ def add_data_dir(command: argparse.ArgumentParser) -> None:
 
 def data_dir_of(arguments: argparse.Namespace) -> Path:
     """Return the data directory that the flags of `add_data_dir` name. Raises SchemaError."""
-    from daemon.config.loading import load_config  # imported here, as --help should not wait
+    from daemon.config.loading import load_config
 
     flags = {} if arguments.data_dir is None else {"node.data_dir": arguments.data_dir}
     return load_config(arguments.config, flags=flags, environ=os.environ).data_dir
@@ -112,7 +115,6 @@ def data_dir_of(arguments: argparse.Namespace) -> Path:
 
 def job_of(path: Path, bases_dir: Path | None = None) -> Job:
     """Read a job file. Raises SchemaError, also if the file cannot be read."""
-    # Imported here, as --help should not wait for it.
     from learner.job.reading import job_from_table, read_table
     from learner.schema import Problem, SchemaError
 
@@ -149,7 +151,6 @@ class _SetValue(argparse.Action):
     def __call__(
         self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, text: Any, *_: object
     ) -> None:
-        # Imported here, as --help should not wait for it.
         from gossipd.script.runs.config_values import config_key, why_no_config
 
         name, equals, value = text.partition("=")
@@ -186,7 +187,7 @@ def is_completing() -> bool:
 def complete(parser: argparse.ArgumentParser) -> None:
     """Answer a shell that asks for completions, and exit; otherwise do nothing."""
     if is_completing():
-        import argcomplete  # imported here: it takes time
+        import argcomplete
 
         argcomplete.autocomplete(parser)
 
@@ -202,7 +203,7 @@ def standard_input(advice: str) -> str:
     """Read all of standard input. Raises ControlError if it cannot be decoded or is too long;
     `advice` ends the message for the second case.
     """
-    from gossipd.client import USAGE, ControlError  # imported here: --help should not wait for it
+    from gossipd.client import USAGE, ControlError
     from gossipd.inputs.limits import amount
 
     try:

@@ -246,7 +246,6 @@ def _stamp_of(path: Path) -> tuple[int, int, int] | None:
 
 @contextmanager
 def _older_paths() -> Iterator[None]:
-    """To an older daemon's error about a path, add the hint that it may see other files."""
     try:
         yield
     except ControlError as error:

@@ -71,7 +71,7 @@ class _Flags:
 
     @classmethod
     def of(cls, arguments: Arguments) -> _Flags:
-        """Read the flags. `gossipctl job join` approves too, and lacks most of them."""
+        # `gossipctl job join` approves too, and lacks most of these flags.
         return cls(
             members=getattr(arguments, "members", None),
             is_full=getattr(arguments, "full", False),
@@ -189,7 +189,6 @@ def _stop_without_terminal(target: Target, answer: ShownJob, *, is_full: bool) -
 
 
 def _success_text(answer: ShownJob, *, lowers_threshold: bool) -> str:
-    """Say what the approval covers: which members count, and which threshold holds."""
     sums = answer.get("sums")
     names = [printable(member["name"]) for member in sums["members"]] if sums else []
     text = f"approved; these members count: {', '.join(names)}" if names else "approved"
@@ -259,7 +258,7 @@ def show_code(target: Target, arguments: Arguments) -> None:
 
 
 def _text_of(brought: BroughtCode) -> str:
-    """Return the text of the job's code. Raises ControlError if it has not arrived yet."""
+    """Raises ControlError if the job's code has not arrived yet."""
     if brought["text"] is None:
         reason = "no neighbour has given the job's code yet; try again in a minute"
         raise ControlError(REFUSED, reason)

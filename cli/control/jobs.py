@@ -129,7 +129,7 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 
 def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
-    """Format the answer of `gossipctl job show`: first comments on its state, then the job as TOML.
+    """Format the answer of `gossipctl job show` as TOML, below comments on the job's state.
 
     `chosen` is the value of --job, which the suggested commands repeat.
     """

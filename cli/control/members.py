@@ -102,9 +102,7 @@ def members(answer: list[ListedMember]) -> str:
 
 
 def _versions(answer: list[ListedMember]) -> list[str]:
-    """Return one line for each version of gossipd, with the members that run it. The list is empty
-    if the daemon does not report versions.
-    """
+    """Return one line for each version of gossipd; none if the daemon does not report versions."""
     # The members' names by version. The key None is for members whose version is not known.
     names: dict[str | None, list[str]] = {}
     for member in answer:
@@ -172,13 +170,11 @@ def topology(answer: Topology) -> str:
     ]
     if answer["graph"] == "mixing" and (robust := answer["robust"]) is not None:
         lines.append(("liars", _tolerance(robust)))
-    # If the graph changes from round to round, add the spectral gap per round of a whole period.
-    if answer["period"] > 1:
+    if answer["period"] > 1:  # the graph changes from round to round
         lines += [
             ("round", f"{answer['round']} (the graphs repeat after {answer['period']})"),
             ("gap of a period", f"{number(answer['period_gap'])} a round"),
         ]
-    # A table of this peer's partners, with the weight of each model in its average.
     rows: list[tuple[Any, ...]] = [
         (peer[:SHORT], names.get(peer, ""), number(weight))
         for peer, weight in answer["weights"].items()
@@ -194,7 +190,6 @@ def topology(answer: Topology) -> str:
 
 
 def _tolerance(robust: Tolerance) -> str:
-    """Describe how many Byzantine neighbours this peer's robust rule tolerates."""
     if robust["rule"] == "mean":
         return "no protection: all neighbours are trusted (plain average)"
     text = f"the job expects at most {robust['liars']}, this peer tolerates {robust['tolerated']}"

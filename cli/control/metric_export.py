@@ -67,7 +67,7 @@ class History:
         """The run's hyperparameters: its config, the job's settings that differ between runs, and
         its number and name. Empty unless the run is of a training script.
         """
-        if self.described is None or "row" not in self.described:  # only a script's run has a row
+        if self.described is None or "row" not in self.described:
             return {}
         parameters: Config = {"run.number": self.number, "run.name": self.name}
         for key, value in settings_of(self.described).items():
@@ -221,7 +221,6 @@ def _accepted(name: str) -> str:
 
 
 def _points(rows: list[StoredRound]) -> Iterator[tuple[StoredRound, str, float]]:
-    """Yield (round, name, value) for each finite figure."""
     for row in rows:
         for name, value in figures(row).items():
             if math.isfinite(value):

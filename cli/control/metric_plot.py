@@ -55,9 +55,7 @@ def write_picture(histories: Sequence[History], path: Path, wanted: Sequence[str
 
 
 def draw(histories: Sequence[History], wanted: Sequence[str] = ()) -> Figure:
-    """Draw the `wanted` metrics; if none are named, draw the losses and main scores. Raises
-    ControlError.
-    """
+    """Draw the `wanted` metrics, or else the losses and main scores. Raises ControlError."""
     try:
         from matplotlib.figure import Figure
         from matplotlib.ticker import MaxNLocator
@@ -143,7 +141,6 @@ def _choose_metrics(names: Sequence[str], wanted: Sequence[str]) -> list[str]:
 
 
 def _legend_label(label: str) -> str:
-    """Shorten a label's long settings, and leave out those that have no room."""
     first, *settings = printable(label).split(", ")
     text = _shortened(first, MAX_SETTING)
     for setting in settings:

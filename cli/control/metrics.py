@@ -108,8 +108,7 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
     # By id, with '' for the current run: the run's entry in `listed`, if it has one.
     chosen: dict[str, DescribedRun | None] = {}
     if arguments.all:
-        # Leave out a script's run that has not begun: its `row` is None. Keep the runs that are of
-        # no script, which lack that key.
+        # Leave out a script's run that has not begun: its `row` is None.
         chosen = {run["run"]: run for run in listed if run.get("row", True)}
     elif not arguments.runs:
         chosen[""] = next((run for run in listed if run["is_current"]), None)
@@ -131,7 +130,6 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
 
 
 def _show(target: Target, arguments: Arguments) -> None:
-    """Print the last rounds of each chosen run as a table."""
     params = {"since": arguments.since, "limit": arguments.limit}
     # A script may report its metrics in only a few rounds. So for a script's run ("has_run_table"),
     # fetch more rounds than the limit, and select those with metrics.
@@ -177,7 +175,6 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 
 def _script_table(rows: list[StoredRound]) -> str:
-    """Format rounds of a script, with a column for each of its metrics, and no empty column."""
     own = [own_metrics(row) for row in rows]
     columns: list[tuple[str, list[Any]]] = [
         ("ROUND", [row["round"] for row in rows]),
@@ -260,7 +257,6 @@ def _mixed(row: StoredRound) -> str:
 
 
 def _export(target: Target, arguments: Arguments) -> None:
-    """Fetch all rounds of the chosen runs, and write them as the flags say."""
     from cli.control import metric_export
 
     with elapsed("writing"):

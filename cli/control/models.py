@@ -135,8 +135,7 @@ def evaluated(answer: ModelEvaluation) -> str:
     model and of the constant answer.
     """
     lines = plain({key: value for key, value in answer.items() if not isinstance(value, dict)})
-    # `last` describes the last model: its metrics, the constant answer's metrics, the unit of the
-    # predicted number, and the name of the positive class (`event`).
+    # `last` describes the last model. Its "unit" is that of the predicted number.
     last: Mapping[str, Any] = answer.get("last") or {}  # older daemons lack it
     figures = {**last.get("figures", {}), **answer.get("figures", {})}
     if not figures:
@@ -163,11 +162,8 @@ def _export(target: Target, arguments: Arguments) -> None:
 
 @finding_run
 def _write_model(target: Target, arguments: Arguments) -> None:
-    """Export the model to a file or folder, and print warnings about it.
-
-    `arguments.own` is set by --home and --alone, which export a model that is trained on this
-    peer's own data, instead of the network's model. `chosen_run` gives {"run": ID} if the user has
-    named a RUN, and {} for the current run.
+    """`arguments.own` is set by --home and --alone, which export a model that is trained on this
+    peer's own data, instead of the network's model. `chosen_run` is empty for the current run.
     """
     which_model = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     if arguments.last_complete:
@@ -247,7 +243,6 @@ def _how_to_load(file: Path) -> str:
         return ""
     is_of_script = False
     with suppress(OSError, ValueError, KeyError, TypeError):
-        # The file's metadata describe the exported model as JSON, under the key EXPORTED.
         is_of_script = json.loads(read_metadata(file)[EXPORTED])["model"]["name"] == "script"
     if is_for_library:
         return AS_FOLDER if is_of_script else ""
@@ -279,15 +274,15 @@ def say_if_unfinished(target: Target, arguments: Arguments) -> None:
 
 
 def _with_long_timeout(target: Target, arguments: Arguments) -> Target:
-    """Return the target with the longest timeout if the user has named a RUN and set no timeout.
-    The model of an earlier run has to be loaded first, which may take minutes on a busy machine.
+    """Allow the longest timeout for a named RUN, unless the user has set one. The model of an
+    earlier run has to be loaded first, which may take minutes on a busy machine.
     """
     keeps_timeout = arguments.timeout is not None or not chosen_run(arguments)
     return target if keeps_timeout else target._replace(timeout_s=MAX_TIMEOUT_S)
 
 
 def _import(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl model import`. An argument that does not look like a file may name a run."""
+    """An argument that does not look like a file may name a run."""
     file = Path(arguments.file)
     word = arguments.file
     # `file.name` differs from the word if the word has a folder in it.

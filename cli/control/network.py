@@ -128,9 +128,7 @@ def _join(target: Target, arguments: Arguments) -> None:
 
 
 def _join_when_online(target: Target, address: str) -> JoinedNetwork:
-    """Join the network. While the ticket's issuer is offline, try again until the ticket expires.
-    Raises ControlError.
-    """
+    """While the ticket's issuer is offline, retry until the ticket expires. Raises ControlError."""
     from overlay.enrolment.tickets import read_ticket  # only this command needs it
 
     has_warned = False
@@ -139,9 +137,8 @@ def _join_when_online(target: Target, address: str) -> JoinedNetwork:
             return call(target, "overlay.join", {"address": address})
         except ControlError as error:
             data = error.data if isinstance(error.data, dict) else {}
-            # Try again in two cases. "away" means that a member or relay has answered, but cannot
-            # reach the issuer. After that has happened once, "unreachable" counts too, because that
-            # member or relay may be restarting.
+            # "away" means that a member or relay has answered, but cannot reach the issuer. After
+            # that, "unreachable" is retried too, because that member or relay may be restarting.
             is_interrupted = has_warned and data.get("outcome") == "unreachable"
             if data.get("why") != "away" and not is_interrupted:
                 raise

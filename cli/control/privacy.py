@@ -151,7 +151,7 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 
 def _with_spent(answer: PrivacyStatus) -> SpentPrivacy:
-    """Add the ε spent by all jobs and by the current run to the answer. Raises ControlError."""
+    """Raises ControlError if ε cannot be computed."""
     of_all_runs = []
     of_this_run = []
     # Each entry is a series of DP-SGD steps.
@@ -193,22 +193,18 @@ def privacy(answer: SpentPrivacy) -> str:
 
 
 def secure_sums(sums: SecureSums | None) -> list[tuple[str, str]]:
-    """Return the daemon's explanation of secure aggregation as (name, text) lines for `pairs`. The
-    list is empty if the job does not use it.
-    """
+    """Return the daemon's explanation of secure aggregation, if the job uses it, for `pairs`."""
     if not sums:
         return []
     return [line for name, text in on_sums(sums) for line in _wrapped(name, text)]
 
 
 def _wrapped(name: str, text: str) -> list[tuple[str, str]]:
-    """Wrap a text into lines for `pairs`. Only the first line has the name."""
     lines = textwrap.wrap(text, WIDTH, break_on_hyphens=False)
     return [(name if place == 0 else "", line) for place, line in enumerate(lines)]
 
 
 def _meter(meter: MeterReading | None, is_summed: bool) -> str:
-    """Describe the meter's result. `is_summed` selects the wording for secure aggregation."""
     if meter is None:
         if is_summed:
             text = NOT_YET.format("your update alone would tell", "those")
@@ -233,7 +229,6 @@ def _meter(meter: MeterReading | None, is_summed: bool) -> str:
 
 
 def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
-    """Return (name, text) lines with the allowed and the spent ε, for this job and for all jobs."""
     job = answer["job"]
     owner = answer["owner"]
     lines: list[tuple[str, Any]] = []
@@ -333,10 +328,7 @@ def _plan(target: Target, arguments: Arguments) -> None:
 
 
 def _afford(target: Target, arguments: Arguments) -> dict[str, Any]:
-    """Compute how many rounds fit into the privacy budget, for several levels of noise.
-
-    Values that the user has not given come from the job, or else are defaults.
-    """
+    """Compute how many rounds fit into the privacy budget, for several levels of noise."""
     known = call(target, "privacy.show")
     job = known["job"] or {"epsilon": 3.0, "delta": known["owner"]["delta"]}
     wanted: dict[str, Any] = {

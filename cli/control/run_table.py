@@ -57,7 +57,7 @@ def _table(runs: Sequence[DescribedRun]) -> str:
     if any(len(run.get("owners", ())) > 1 for run in runs):
         columns.append(("OWNERS", [_owner_count(run) for run in runs]))
     columns.append(("TIME", [moment(run["at"]) if run["at"] else None for run in runs]))
-    # First this peer's own scores, and then the means.
+    # This peer's own scores.
     for name in _shown_metrics(runs):
         columns.append((name, [_metric(run, name) for run in runs]))
     if any(run.get("mean_metrics") for run in runs):
@@ -135,7 +135,6 @@ def owner_table(run: DescribedRun) -> str:
 
 
 def _shown_metrics(runs: Sequence[DescribedRun]) -> list[str]:
-    """Return the metrics that get a column, with the training loss last."""
     names: dict[str, None] = {}
     for run in runs:
         names |= dict.fromkeys(main_metrics(run["metrics"]))
@@ -154,7 +153,6 @@ def main_metrics(names: Iterable[str]) -> list[str]:
 
 
 def _notes(runs: Sequence[DescribedRun]) -> list[str]:
-    """Return the lines below the table."""
     notes = []
     counts = [run["records"] for run in runs if run["records"]]
     if counts:

@@ -1,8 +1,4 @@
-"""The commands `gossipctl job runs`, `job begin` and `job repeat`, and the roster in the status.
-
-`job begin` submits a study again without the sites that are missing, and `job repeat` submits the
-job for a new run.
-"""
+"""The commands `gossipctl job runs`, `job begin` and `job repeat`, and the roster in the status."""
 
 from __future__ import annotations
 
@@ -144,7 +140,7 @@ def repeated(answer: RepeatedJob) -> str:
     trains = "" if answer.get("closed") else "it trains if its owner approves, and "
     for site in answer["still_members"]:
         lines.append(STILL_MEMBER.format(site, trains, shell.quote(site)))
-    # Suggest dropping the sites that are offline, but only if enough others would remain.
+    # The sites in "away" are offline.
     would_enough_remain = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
     if would_enough_remain and (away := ",".join(answer["away"])):
         again = "gossipctl job repeat --continue" if answer["continues"] else "gossipctl job repeat"
@@ -153,7 +149,6 @@ def repeated(answer: RepeatedJob) -> str:
 
 
 def _next_steps(answer: ResubmittedJob) -> list[str]:
-    """Return lines that say what the new run waits for, followed by the daemon's warnings."""
     # A study waits for its sites. Any other job waits for a minimum number of peers.
     whom = ", ".join(answer["sites"]) or f"{answer['min_peers']} peers"
     waits = answer["sites"] or answer["min_peers"] > 1

@@ -129,7 +129,6 @@ def _base(base: BaseArrival | None) -> str | None:
 
 
 def _sums(sums: SecureSums | None) -> list[tuple[str, str | None]]:
-    """Return the lines on secure aggregation."""
     if not sums:
         return []
     # "counting" is how many members of the last sum count towards the smallest group. "discarded"
@@ -156,7 +155,6 @@ def _headline(headline: StatusHeadline | None) -> str:
 
 
 def _connections(by_peer: dict[str, Connection]) -> str:
-    """Format a table of the connections that have transferred a model, with their speeds."""
     rows = [
         (
             peer[:SHORT],

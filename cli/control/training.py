@@ -115,7 +115,6 @@ def status(answer: TrainStatus) -> str:
 
 
 def _share(site: SiteShare) -> tuple[str, str, str | None]:
-    """Return a site's table row: its name, its number of records, and its share of the average."""
     # A robust rule may count fewer records than a site claims, to limit that site's weight.
     is_cut = site["counted"] < site["records"]
     cut = f" ({site['counted']:,} count, by the robust rule)" if is_cut else ""
@@ -128,7 +127,6 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
     state = train["state"] + (f" ({train['reason']})" if train["reason"] else "")
     return [
         ("training", state),
-        # A warning that is also the state's reason is not shown twice.
         *(("ATTENTION", text) for text in train["warnings"] if text != train["reason"]),
         *roster(train.get("roster")),
         ("round", _round(train) if train["rounds"] else None),
@@ -170,14 +168,12 @@ def _round_time(train: TrainProgress) -> str | None:
     if not train["round_s"]:
         return None
     time = train.get("time")
-    # With a plan and until the merge, "round_s" is the time of a whole turn. So divide it by the
-    # number of the job's rounds in a turn.
+    # With a plan and until the merge, "round_s" is the time of a whole turn.
     span = time["plan"]["rounds"] if time and time["plan"] and not train["merged"] else 1
     return f"{train['round_s'] / span:.3f} s"
 
 
 def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
-    """Return lines on how the time of the last rounds was used, and what has slowed them down."""
     if not time or time["steps_share"] is None:
         return []
     rounds = counted(time["rounds"], "round")
@@ -208,9 +204,6 @@ def _waiting(waiting: Waiting | None) -> str | None:
 
 
 def _last(train: TrainProgress) -> list[tuple[str, Any]]:
-    """Return lines with the last model's main figure, the accuracy before and after the newest
-    mixing, and the figures that a script has reported.
-    """
     last = train["last"]
     before = percent(train["accuracy_before"])
     after = percent(train["accuracy_after"])
@@ -246,10 +239,8 @@ def _all_figures(train: TrainProgress) -> str:
             columns.append(("CONSTANT", model["constant"], model))
     if not columns:
         return ""
-    # There is one row for each metric, and the main metric comes first. `columns[::2]` skips the
-    # constant answers.
     _, _, first = columns[0]
-    model_names = (name for _, figures, _ in columns[::2] for name in figures)
+    model_names = (name for _, figures, _ in columns[::2] for name in figures)  # not the constants
     names = dict.fromkeys([first["main"], *model_names])
     rows: list[list[str | None]] = []
     for name in names:
@@ -286,7 +277,6 @@ def _round(train: TrainProgress) -> str:
 
 
 def _best(train: TrainProgress) -> str | None:
-    """Describe the best model so far: its round, its figure, and by what it was chosen."""
     if not (best := train["best"]):
         return f"none is chosen: {train['not_chosen']}" if train.get("not_chosen") else None
     loss = number(best["test_loss"])
@@ -304,7 +294,6 @@ def _best(train: TrainProgress) -> str | None:
 
 
 def _merge(train: TrainProgress) -> str | None:
-    """Describe the result of the merge; None before it."""
     # The daemon's verdict on whether all peers have ended with the same model, once it is known.
     if (final := train.get("final_models")) and final["text"]:
         return str(final["text"])
@@ -325,7 +314,6 @@ def _influence(influence: Influence | None) -> str:
 
 
 def _problems(trust: TrustCounts) -> list[tuple[str, str]]:
-    """Return one row for each peer that has sent invalid or suspicious models, or is blocked."""
     peers = sorted({*trust["refused"], *trust["suspicious"], *trust["blocked"]})
     rows = []
     for peer in peers:

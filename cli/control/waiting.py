@@ -1,7 +1,5 @@
 """The command `gossipctl wait`, with which a shell script waits until some conditions hold.
 
-A condition is a state of training, a round, a number of members, or a study's answer.
-
 Rules kept here:
 - it asks repeatedly, with methods that a read-only token allows. A state that lasts less than
   POLL_S may be missed;
@@ -96,7 +94,6 @@ def _wait(target: Target, arguments: Arguments) -> None:
     note_due = began + NOTE_S
     last_note = ""
     while True:
-        # Shorten the call's timeout to the time until the deadline, but not below SETTLE_S.
         call_s = min(target.timeout_s, max(deadline - time.monotonic(), SETTLE_S))
         bounded = target._replace(timeout_s=call_s)
         try:
@@ -116,7 +113,6 @@ def _wait(target: Target, arguments: Arguments) -> None:
                 return
             reachable_by = time.monotonic() + settle_s
 
-        # Give up if an obstacle has lasted for `settle_s`, or is there at the deadline.
         now = time.monotonic()
         blocked = next((condition for condition in unmet if condition.obstacle), None)
         if blocked is None or arguments.keep_waiting:
@@ -165,7 +161,7 @@ def _unmet(target: Target, status: NodeStatus, arguments: Arguments) -> list[Unm
 
 
 def _missing_answer(target: Target, status: NodeStatus) -> Unmet | None:
-    """Return the unmet condition if the study has no answer yet. Raises ControlError."""
+    """Return None if the study has its answer. Raises ControlError."""
     if status["job"] is None:
         return Unmet("the answer (there is no job yet)", _revocation(status))
     results = call(target, "job.results")

@@ -195,8 +195,7 @@ def _witness() -> Iterator[subprocess.Popen[bytes]]:
 def _has_received(
     script: subprocess.Popen[bytes], number: int, witness: subprocess.Popen[bytes]
 ) -> bool:
-    """Return whether the signal `number` has reached the script directly. That is assumed if it
-    kills the witness within SIGNAL_SPREAD_S."""
+    """Return whether the signal `number` has reached the script directly."""
     try:
         # A signal to the process group misses a script that has created a group of its own.
         return witness.wait(SIGNAL_SPREAD_S) == -number and processes.shares_signals(script.pid)

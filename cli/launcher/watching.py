@@ -116,7 +116,6 @@ class Watcher:
                 self._display.warn(warning)
 
     def _on_event(self, event: Event) -> None:
-        """Show an event if it is a warning, and otherwise use it to keep track of the partners."""
         kind = event["kind"]
         data = event["data"]
         if kind == "train.warning" and data.get("kind") == "optimizers":
@@ -134,7 +133,7 @@ class Watcher:
             self._partners = Partners()
             self._advised.clear()
         elif kind == "train.round" and data.get("merged") is None and "exchange_round" not in data:
-            # The condition leaves out the merge, and rounds whose exchange comes later.
+            # A round with the key "exchange_round" has had no exchange yet.
             self._round_began_at = time.monotonic()
             # A lower number means a new run. The same number does not: a peer that has lost its
             # partners repeats its round.
@@ -145,7 +144,6 @@ class Watcher:
                 self._display.say(f"{self._name_of(peer)} takes part from round {data['round']}")
 
     def _show_departures(self, status: TrainStatus) -> None:
-        """Say which partners have stopped taking part before the last round."""
         is_under_way = status["state"] in (State.TRAINING, State.WAITING)
         if not is_under_way or status["round"] >= status["rounds"]:
             return

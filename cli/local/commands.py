@@ -17,7 +17,7 @@ from cli.script_command import is_script, script_command
 if TYPE_CHECKING:
     from cli.local.scripts import Script
 
-SCRIPT_PEERS = 3  # the default number of peers for a training script
+SCRIPT_PEERS = 3  # the default of --peers
 DEFAULT_LIMIT_S = 600.0
 MAX_SEEDS = 1000
 

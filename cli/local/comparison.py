@@ -66,7 +66,7 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         if not (Path(program).name.startswith("python") and words and words[0].endswith(".py")):
             hint = "write --train 'python train.py'"
             raise mistake("--train", "--compare needs a Python script, with one process", hint)
-        # Accept a bare `python`, or one in the same folder as gossipd's.
+        # The parent of a bare `python` is Path().
         if Path(program).parent not in (Path(), Path(sys.executable).parent):
             finding = f"--compare runs the script with gossipd's Python, {sys.executable}"
             raise mistake("--train", finding, "install gossipd in the script's environment")

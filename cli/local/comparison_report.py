@@ -91,7 +91,6 @@ def summarize(request: Request, results: Sequence[Result]) -> Summary:
 
 
 def _warnings_about_seeds(runs_by_way: Mapping[str, Sequence[Result]]) -> list[str]:
-    """Warn if the seed has no effect on the metrics, or if it changes the number of steps."""
     warnings = []
     repeated = [runs for runs in runs_by_way.values() if len(runs) > 1]
     if repeated and all(run.metrics == runs[0].metrics for runs in repeated for run in runs):
@@ -104,7 +103,6 @@ def _warnings_about_seeds(runs_by_way: Mapping[str, Sequence[Result]]) -> list[s
 
 
 def _by_name(of_runs: Iterable[Mapping[str, float]]) -> dict[str, list[float]]:
-    """Collect each metric's values from all runs."""
     values: dict[str, list[float]] = {}
     for metrics in of_runs:
         for name, value in metrics.items():
@@ -117,7 +115,6 @@ def _means(of_runs: Iterable[Mapping[str, float]]) -> Metrics:
 
 
 def _spreads(of_runs: Iterable[Mapping[str, float]]) -> Metrics:
-    """Return the standard deviation of each metric that at least two runs have."""
     by_name = _by_name(of_runs)
     return {name: statistics.stdev(values) for name, values in by_name.items() if len(values) > 1}
 
@@ -141,7 +138,6 @@ def _curve(runs: Sequence[Result]) -> list[dict[str, Any]]:
 
 
 def _shown_metrics(summary: Summary) -> list[str]:
-    """Return the names of the metrics to show, the main metric first."""
     names = list(_by_name(summary["comparison"].values()))
     return sorted(names, key=lambda name: name != summary["main_metric"])[:MAX_COLUMNS]
 
@@ -166,7 +162,6 @@ def report(summary: Summary) -> str:
 
 
 def _cells(summary: Summary, way: str, names: Sequence[str]) -> list[str | None]:
-    """Format a way's mean of each metric, with "± standard deviation" for several seeds."""
     cells = []
     for name in names:
         # An accuracy is shown in percent, unless some way's value is above 1. The script then

@@ -136,7 +136,7 @@ class LocalPeer:
         return at
 
     def stop(self) -> float:
-        """Send SIGSTOP: the process stays alive but is silent. Returns the Unix time."""
+        """Send SIGSTOP. Returns the Unix time at which it was sent."""
         at = time.time()
         processes.pause(self.process)
         return at

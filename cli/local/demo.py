@@ -182,7 +182,6 @@ class Demo:
         return [float(accuracy[str(part)]) for part in range(PARTS)]
 
     def _start(self, index: int) -> Peer:
-        """Start the daemon for part `index`. The first one gets the job, and the others join it."""
         name = f"peer{index + 1}"
         flags = ["--job", str(self._job)]
         if self._peers:
@@ -214,7 +213,6 @@ class Demo:
     # Progress.
 
     def _slowest(self) -> int:
-        """Return the round of the slowest peer."""
         return min(peer.round for peer in self._peers)
 
     def _watch_until(self, done: Callable[[], bool], *, poll_s: float = POLL_S) -> None:
@@ -273,8 +271,7 @@ class Demo:
         return distance_of_exports(paths)
 
     def _healed(self, killed: Peer) -> bool:
-        """Whether each peer sees exactly the running peers as alive and the killed one as dead, has
-        links to all its partners, and the graph is connected."""
+        """Whether all peers know who is alive and who is dead, and have repaired their links."""
         ids = {peer.daemon.peer_id for peer in self._peers}
         for peer in self._peers:
             members = peer.daemon.call("overlay.members")
@@ -303,7 +300,6 @@ def _entry(newcomer: Peer, histories: dict[str, list[dict[str, Any]]]) -> dict[s
     drops = []
     for rows in histories.values():
         accuracy_by_round = {row["round"]: row["accuracy_after"] for row in rows}
-        # The round in which this survivor first mixed the newcomer's model.
         entered = _entry_round(rows, start["round"], mixed=len(histories))
         if start["round"] in accuracy_by_round:
             accuracies_at_start.append(accuracy_by_round[start["round"]])
@@ -332,13 +328,11 @@ def _entry_round(rows: list[dict[str, Any]], start: int, *, mixed: int) -> int |
 
 
 def _succeeded(summary: dict[str, Any]) -> bool:
-    """Whether every peer is better than the mean of training alone, and all links are repaired."""
     better = all(a > summary["alone_mean_accuracy"] for a in summary["accuracy"].values())
     return bool(better and summary["healed"])
 
 
 def _describe_entry(summary: dict[str, Any]) -> str:
-    """Say how the newcomer started, and what that cost the survivors."""
     is_late = summary["joiner_round"] >= summary["rounds"]
     when = "after the last round" if is_late else f"in round {summary['joiner_round']}"
     text = f"started {when} with {percent(summary['joiner_first_accuracy'])}"

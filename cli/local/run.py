@@ -244,8 +244,7 @@ def run(
         stack.callback(line.clear)
         line.show(f"starting {len(setup.names)} daemons")
         peers = start(setup, folder, stack, data_dir=data_dir)
-        # The stack unwinds in reverse order. So all daemons are asked to end before it waits for
-        # any of them.
+        # The stack unwinds in reverse order, so this runs before it waits for any daemon.
         stack.callback(end_together, peers)
         is_done = True  # false if the time limit comes before the scripts have ended
         if setup.script is None:
@@ -350,8 +349,7 @@ def run_scripts(
         scripts = stack.enter_context(
             running_scripts(script, daemons, watchdog, parts=setup.parts, quiet=quiet)
         )
-        # A script that was named in place of a job file `is_shown`, and runs to its own end. Only
-        # one of --train is cut short.
+        # `is_shown` is true for a script in place of a job file, and false for one of --train.
         is_done = _await_scripts(scripts, peers, until, may_cut_short=not script.is_shown)
     for peer in peers:
         peer.refresh()
@@ -402,8 +400,7 @@ def _has_named_runs(peer: Peer) -> bool:
 
 
 def progress(peers: Sequence[Peer], job: Job) -> str:
-    """Format the round of the slowest peer, and the first figure that is known of: accuracy, test
-    loss and consensus distance."""
+    """Format the round of the slowest peer, and one figure."""
     words = [f"round {min(peer.now.get('round', 0) for peer in peers)} of {job.training.rounds}"]
     honest = [peer for peer in peers if not peer.lies]
     if (accuracy := mean(peer.last("accuracy_after") for peer in honest)) is not None:

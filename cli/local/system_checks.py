@@ -1,7 +1,7 @@
 """Runs `gossipd check-system`, which tests whether this machine does what gossipd relies on.
 
 Each function in CHECKS checks one service of `gossipd.system`, such as file locks or private
-folders, and raises an exception if that fails. The last one trains with two real daemons.
+folders, and raises an exception if that fails.
 
 Rules kept here:
 - all checks run, even if one fails;
@@ -129,7 +129,6 @@ def _whole_write(folder: Path) -> None:
 
 
 def _lock(folder: Path) -> None:
-    """Test that a file lock is refused while it is held, and is free again afterwards."""
     with (folder / "lock").open("a+b") as first, (folder / "lock").open("a+b") as second:
         try:
             with locked(first.fileno()), locked(second.fileno(), wait=False):
@@ -140,7 +139,6 @@ def _lock(folder: Path) -> None:
 
 
 def _local_connection(folder: Path) -> None:
-    """Test that a local socket, as the control API uses it, carries data and is private."""
     address = folder / "trial.sock"
     with (
         closing(local_connections.listen(address)) as listener,
@@ -157,9 +155,7 @@ def _local_connection(folder: Path) -> None:
 
 
 def _two_daemons(folder: Path) -> None:
-    """Let two daemons train together. Then kill one: its learner must end, and the other
-    daemon must notice. Finally, start it again on the same port.
-    """
+    """Let two daemons train together, kill one, and start it again."""
     if lacks_torch():
         raise CheckFailed(NO_TORCH)
     # The daemons must not ask the router to open a port.
@@ -189,7 +185,6 @@ def _two_daemons(folder: Path) -> None:
 
 
 def _has_finished(peer: LocalPeer) -> bool:
-    """Return whether a daemon has finished the job. Raises CheckFailed if the job has failed."""
     status = peer.call("train.status")
     if status["state"] == State.FAILED:
         raise CheckFailed(status["reason"])

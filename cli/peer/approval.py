@@ -4,8 +4,7 @@ A thread follows the daemon's events through the control API, like any client, a
 terminal in which the daemon was started. Without a terminal, or if the daemon runs in the
 background of one, the log says which command approves the job.
 
-With secure aggregation, the owner also approves the members that count towards the smallest group.
-A second thread asks about members that the job needs and that have joined after the approval.
+A second thread asks about members that secure aggregation needs, but that the approval lacks.
 """
 
 from __future__ import annotations
@@ -63,9 +62,7 @@ def _run_until_daemon_ends(watch: Callable[..., None], *arguments: object) -> No
 
 
 def _watch_job(target: Target, approves: bool, asks: bool) -> None:
-    """Approve or ask about each job that waits for the owner. Such a job puts the training into the
-    state STOPPED.
-    """
+    """Approve or ask about each job that waits for the owner, which shows as the state STOPPED."""
     for event in follow(target, prefix="train.state", since=0):
         # Look at the job after a "gap" too: it stands for lost events, which may include a stop.
         if event["kind"] != "gap" and event["data"]["state"] != State.STOPPED:
@@ -81,7 +78,6 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
                 continue
             if not answer.get("unapproved"):  # the reason why the job waits for the owner
                 continue
-            # --approve covers neither a job with code, nor a peer that was restored from a backup.
             if approves and answer.get("code"):
                 print("the job brings code, so it waits for you: gossipctl job approve", flush=True)
                 approves = False
@@ -90,7 +86,6 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
                 approves = False
             if approves:
                 _approve_unasked(target, answer)
-                # Ask if a change of the owner's data still waits for an approval.
                 if asks and (changed := with_further_change(target, answer)):
                     _ask(target, changed)
             elif asks:
@@ -101,11 +96,9 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
 
 
 def _watch_members(target: Target, approves: bool, asks: bool) -> None:
-    """Ask the owner about members that secure aggregation needs.
-
-    --approve covers members only for a founder that starts with a job, so that a restart with the
-    same flags approves no new member. That takes three conditions: this is the earliest run that
-    needs members, it has no round yet, and too few members count for any sum.
+    """--approve covers members only for a founder that starts with a job, so that a restart with
+    the same flags approves no new member. That takes three conditions: this is the earliest run
+    that needs members, it has no round yet, and too few members count for any sum.
     """
     # The event "circle.lacks" says that the sums need members that the owner has not approved.
     runs: list[str] = []  # those that have needed an approval of members, the earliest first
@@ -174,10 +167,8 @@ def _approve(target: Target, answer: ShownJob, more: dict[str, Any]) -> None:
 
 
 def _read_reply(text: str) -> str:
-    """Print the question and read the reply from the terminal.
-
-    This thread may wait forever. So it reads the file descriptor directly: if it held the lock of
-    `sys.stdin`, Python could not exit.
+    """Like `input`, but read the file descriptor directly. This thread may wait forever, and if it
+    held the lock of `sys.stdin`, Python could not exit.
     """
     print(f"\n{text}", end="", flush=True)
     try:

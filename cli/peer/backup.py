@@ -163,7 +163,6 @@ def _go_back(data_dir: Path) -> str:
                 " earlier one, use a backup of that time: gossipd restore"
             )
         folder = kept_copies(data_dir)[0].folder  # `go_back` has kept the newer data there
-        # Name the releases that use the format which the data have again.
         version = data_version(data_dir / "state.db")
         releases = " or ".join(name for name in DATA_VERSIONS if DATA_VERSIONS[name] == version)
         named = f" ({releases})" if releases else ""

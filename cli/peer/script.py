@@ -83,15 +83,14 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
                 if signals:
                     raise Interrupted
                 code = run_command(command, daemon.target.socket_path, flags, launcher)
-            # A daemon that this command has started (`is_new`) ends with it. So only then must the
-            # command wait until the other peers no longer need that daemon.
+            # Only a daemon that this command has started (`is_new`) ends with it.
             if code == 0 and not signals:
                 has_no_training = _end_totals(daemon, signals, display, waits=running.is_new)
                 if running.is_new and not has_no_training:
                     _let_others_finish(daemon, signals, display)
         if code == 0 and not signals:
             _show_final_metrics(daemon, display)
-        # After Ctrl-C, tell the user that the partners go on, and how to rejoin or stop them.
+        # The partners go on after Ctrl-C, so say how to rejoin or stop them.
         if signal.SIGINT in (*launcher.interrupts, *signals):
             is_kept = not running.is_new
             if text := after_interrupt(daemon, is_fresh=arguments.fresh, keeps_daemon=is_kept):
@@ -100,7 +99,6 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
 
 
 def _show_final_metrics(daemon: Daemon, display: Display) -> None:
-    """Print the metrics of the current run, if it is finished."""
     with contextlib.suppress(ControlError):  # the script has succeeded all the same
         for run in daemon.call("job.runs")["runs"]:
             if run["is_current"] and (line := final_line(run)):

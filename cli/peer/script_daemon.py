@@ -49,7 +49,7 @@ class ScriptDaemon:
 
     @property
     def is_new(self) -> bool:
-        """Whether the launcher has started this daemon, which then ends with the launcher."""
+        """Whether the launcher has started this daemon."""
         return self.log is not None
 
 
@@ -57,7 +57,7 @@ class ScriptDaemon:
 def running_daemon(
     arguments: argparse.Namespace, signals: list[int], display: Display
 ) -> Iterator[ScriptDaemon]:
-    """Yield the daemon of the flags' data directory. A newly started one ends with the block.
+    """Yield the daemon of the flags' data directory.
 
     `signals` grows whenever the launcher receives one, which ends each wait here. Raises
     Interrupted, ControlError, and SchemaError for a wrong configuration."""
@@ -90,13 +90,11 @@ def _await_daemon_or_folder(
         except ControlError:
             info = None
         data_dir = _data_dir_of(arguments) if info is None else Path(info["data_dir"])
-        # With no daemon, take the launcher's lock. With a daemon that stops, or whose launcher was
-        # killed (an orphan), go on waiting.
         try:
             if info is None:
                 stack.enter_context(lifeline.as_launcher(data_dir))
                 return data_dir
-            if not (info.get("stopping") or lifeline.has_orphan(data_dir)):
+            if not (info.get("stopping") or lifeline.has_orphan(data_dir)):  # its launcher died
                 return daemon
         except BlockingIOError:
             pass  # another launcher or its daemon still holds the directory
@@ -175,7 +173,6 @@ def _new_daemon(
 def _stop(
     process: subprocess.Popen[bytes], daemon: Daemon, log: DaemonLog, display: Display
 ) -> None:
-    """Stop the daemon, and tell the owner what went wrong at its end."""
     has_stopped = stop_daemon(process, daemon.target._replace(url="", job=""))
     for warning in logged_warnings(log.read(), with_events=True):
         display.warn(warning)

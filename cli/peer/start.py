@@ -147,7 +147,7 @@ def _start(arguments: argparse.Namespace) -> int:
 
 
 def _run_daemon(arguments: argparse.Namespace, start: Start, job: Job | None) -> int:
-    """Set up the log, and run the daemon until it stops. Returns the exit code."""
+    """Run the daemon until it stops. Returns the exit code."""
     config = start.config
 
     # The objects that the imports create live forever. So no garbage collection needs to look at
@@ -230,8 +230,8 @@ def _reload(arguments: argparse.Namespace, first: Start) -> Config:
 
 
 def _remember(start: Start) -> None:
-    """Log which settings this start has recalled, and store its settings for the next start. This
-    is not called for a start that fails, so such a start changes nothing.
+    """Store the settings for the next start. A start that fails does not get here, so it changes
+    nothing.
     """
     import logging
 
@@ -250,9 +250,7 @@ def _remember(start: Start) -> None:
 
 
 def _ready_callback(arguments: argparse.Namespace, start: Start) -> Any:
-    """Return the function that the daemon calls when it is ready. That function remembers the
-    settings, starts the questions about approving jobs, and prints how to use the daemon.
-    """
+    """Return the function that the daemon calls when it is ready."""
 
     def ready(node: Node) -> None:
         _remember(start)
