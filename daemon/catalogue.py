@@ -269,7 +269,6 @@ class Catalogue:
         return _Added(local_job, peer, terms)
 
     def _live_protocols(self) -> dict[str, int]:
-        """Return the protocol versions of the neighbours and the other live members, by id."""
         overlay = self._local.overlay
         return {
             peer: version
@@ -374,13 +373,11 @@ class Catalogue:
         await job.stop(stopped=False)
 
     async def _take_part_in_first(self, joined: bool) -> None:
-        """Join or leave the first job. Store the choice, and put it into the member entry."""
         if self._overlay.members.me.learner != joined:
             await self._store.in_thread(self._store.put, {LEFT: "" if joined else "yes"})
             self._overlay.describe_me(learner=joined)
 
     async def _begin(self, added: _Added) -> None:
-        """Start an added job, announce whether this peer trains it, and store its terms."""
         job = added.job
         self._added[job.id] = added
         self._participation.announce(job.id, JobEntry() if job.config.learner.enabled else None)
@@ -434,8 +431,7 @@ class Catalogue:
                 # The neighbour ignored the job's notices while it lacked the job, so send them
                 # again.
                 added.job.notices.on_linked(peer)
-        # The job is not known here. If the neighbour only names it, ask for it. If the neighbour
-        # sends it, check it and keep it.
+        # The job is not known here. A `JobState` only names it, and a `JobOffer` has it.
         elif isinstance(inner, JobState):
             self._ask_for(peer, note.job)
         elif isinstance(inner, JobOffer):

@@ -171,7 +171,6 @@ def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
 
 
 def _sandbox_lines(brought: BroughtCode) -> list[str]:
-    """Say what the job's code can and cannot do on this machine."""
     not_prevented = brought["not_prevented"]  # what the sandbox cannot keep it from doing
     gaps_sentence = f"This machine cannot keep it from {' and '.join(not_prevented)}."
     if NOT_CONFINED in not_prevented:
@@ -229,15 +228,12 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
             ("budget", answer.get("budget")),
         ],
         "What the totals over all sites reveal": [
-            # Only the first of these lines has a label.
-            ("" if number else "totals", line)
-            for number, line in numbered_totals
+            ("" if number else "totals", line) for number, line in numbered_totals
         ],
     }
 
 
 def _is_statistics_only(job: dict[str, Any]) -> bool:
-    """Whether the job is a study that computes only statistics, and trains no model."""
     return bool(job.get("statistics", {}).get("only"))
 
 
@@ -312,9 +308,7 @@ def _starting_weights(answer: ShownJob) -> str | None:
 
 
 def _base_lines(base: BaseDescription | None) -> Lines:
-    """Describe the pretrained model. Only its files are verified; its licence and origin are claims
-    of the leader.
-    """
+    """Only a base's files are verified; its licence and origin are claims of the leader."""
     if base is None:
         return []
     sources = ", else ".join(base["sources"])
@@ -341,9 +335,7 @@ def _what_counts_reveal(job: dict[str, Any]) -> str | None:
 def _column_lines(
     columns: dict[str, dict[str, Any]], max_inputs: int, unmeasured: list[str]
 ) -> Lines:
-    """List the columns that the model predicts, and at most `max_inputs` of its inputs. Leave out
-    the `unmeasured` inputs, which this owner's data lack.
-    """
+    """List the outcomes and inputs. `unmeasured` are the inputs that this owner's data lack."""
     # UNSEEN are the kinds of columns that a model does not read.
     used = {name: column for name, column in columns.items() if column.get("kind") not in UNSEEN}
     predicted = [name for name, column in used.items() if column.get("predict")]

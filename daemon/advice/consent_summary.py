@@ -135,7 +135,6 @@ def _experiment(job: dict[str, Any]) -> str:
 
 
 def _what_only_partners_get(answer: ShownJob) -> str:
-    """Say what only some of the recipients get."""
     sentences = []
     if sends_gradients(answer["job"]) and not answer.get("sums"):
         sentences.append(f"{ONLY_PARTNERS}.")
@@ -182,7 +181,6 @@ def _recipients(answer: ShownJob) -> str:
 
 
 def _what_updates_reveal(answer: ShownJob) -> str:
-    """Say what the model updates that this peer sends can reveal."""
     job = answer["job"]
     if not _trains(job):
         return ""
@@ -201,14 +199,13 @@ def _what_updates_reveal(answer: ShownJob) -> str:
         f". Noise limits what it reveals about one record (ε = {privacy['epsilon']:g}; smaller"
         " protects more)."
     )
-    # ε is a bound for one record, so warn if the data may have several records of one person.
+    # ε is a bound for one record, and these data may have several records of one person.
     if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
         text += " A person with several records is protected less."
     return text
 
 
 def _sum_sentences(sums: SecureSums | None) -> list[str]:
-    """Say when a sum does not hide an update, and which members the approval would name."""
     if not sums:
         return []
     return ["A sum hides little if its members are few, unequal or changing.", sums["question"]]
@@ -281,7 +278,7 @@ def _changes(answer: ShownJob) -> list[str]:
     """Say what differs from the job that the owner approved last."""
     # A study has `amendments`: its changes, already worded for an owner.
     if amendments := answer.get("amendments"):
-        # If only the sites have changed, say so. REPEAT_KEYS change with every repeat anyway.
+        # REPEAT_KEYS change with every repeat anyway.
         amended = set(answer.get("changed_keys", ())) - REPEAT_KEYS
         if "study.sites" in amended and amended <= SITE_KEYS:
             return [*amendments, "The study is run again; nothing else in its plan has changed."]
@@ -305,12 +302,10 @@ def _changes(answer: ShownJob) -> list[str]:
         sentences.append(f"The list of sites has changed: {sites}.")
     if "study.without" in change_by_key:
         sentences.append(f"The study now waits for {', '.join(_expected_sites(answer['job']))}.")
-    # End with the other changes, or say that there are none. A new seed means that the study is
-    # repeated.
     if listed_keys:
         listed = _listed([change_by_key[key] for key in listed_keys], separator="; ")
         sentences.append(f"Changed since your last approval: {listed}.")
-    elif sentences and "seed" not in change_by_key:
+    elif sentences and "seed" not in change_by_key:  # a new seed means that the study is repeated
         sentences[-1] += " The question, columns and settings for privacy are the same."
     else:
         sentences.append(
@@ -320,7 +315,6 @@ def _changes(answer: ShownJob) -> list[str]:
 
 
 def _rank_of_change(key: str) -> list[bool]:
-    """Return a sort key that puts DECISIVE_SECTIONS first, in their order."""
     return [not key.startswith(section) for section in DECISIVE_SECTIONS]
 
 

@@ -84,7 +84,7 @@ NO_LEARNER = Message(
 
 
 def headline(node: Node, job: LocalJob) -> Headline:
-    """Return the headline for a job: the most important thing to know now."""
+    """Return the headline for a job."""
     chosen = _most_important(node, job)
     return Headline(chosen.tone, with_job(chosen.message, job.local.added_name))
 
@@ -111,8 +111,6 @@ def _most_important(node: Node, job: LocalJob) -> Headline:
 
 
 def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
-    """Return a serious problem, or else the job's headline with the warnings about its data. A site
-    that is missing from the finished model comes before the job's headline."""
     if problem := _serious_problem(node, job):
         return Headline("attention", as_sentences(problem))
     state_headline = _job_headline(job)
@@ -131,10 +129,8 @@ def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
 def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     """Return a problem that matters more than the state of training."""
     progress = job.local.progress
-    # 1. This peer cannot work at all.
     if urgent := exclusion(node) or duplicate(node) or failing_learner(progress):
         return urgent.message
-    # 2. The doctor's serious findings, except those about versions, which come last.
     serious = [
         finding
         for finding in examine(node, job)
@@ -143,15 +139,13 @@ def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     for finding in serious:
         if finding.subject != "versions":
             return finding.message.prefixed(f"{finding.subject}: ")
-    # 3. The disk or the relays fail.
     if progress.checkpoint.error:
         error = progress.checkpoint.error.prefixed("The model cannot be saved: ")
         return Message(str(error), "Training goes on; free some space.", page=error.page)
     if progress.state.is_active and (lost := lost_relays(node)):
         return lost
-    # 4. Only findings about versions can be left in `serious`. A member with an old version may
-    #    stay for the whole run, so such a finding must not hide another warning about the running
-    #    training.
+    # Only findings about versions can be left in `serious`. A member with an old version may stay
+    # for the whole run, so such a finding must not hide another warning about the training.
     if not serious:
         return None
     has_other_warning = progress.state is State.TRAINING and _job_headline(job).tone == "attention"
@@ -180,12 +174,11 @@ def _job_headline(job: LocalJob) -> Headline:
         return Headline("attention", as_sentences(unapproved.message))
     if progress.state in (State.WAITING, State.OFF) and (awaited := awaited_sites(job)):
         return Headline("attention", awaited)
-    # What remains is the study's totals, a missing base, and a stalled peer or round (`hold_up`).
     if study_news := study_headline(job):
         return study_news
-    if progress.status.reason_code == NO_BASE:  # this peer lacks the pretrained model
+    if progress.status.reason_code == NO_BASE:
         return Headline("attention", as_sentences(training(job).message))
-    delay = hold_up(job)
+    delay = hold_up(job)  # a stalled peer or round
     if delay is not None and delay.state == "problem" and progress.state is not State.PAUSED:
         return Headline("attention", as_sentences(delay.message))
     return _state_headline(job)
@@ -281,7 +274,6 @@ def _before_training(job: LocalJob) -> Headline:
 
 
 def _while_training(job: LocalJob) -> Headline:
-    """Return the headline of a running training: warnings first, then smaller matters."""
     progress = job.local.progress
     if progress.reason or progress.warnings:
         return Headline("attention", as_sentences(progress.reason or progress.warnings[0]))
@@ -295,8 +287,7 @@ def _while_training(job: LocalJob) -> Headline:
         return Headline("quiet", Message("Training goes on.", NOT_YET))
     if progress.results.merged is not None:
         return Headline("good", MERGING)
-    # The time per round is not known until a round is complete.
-    if not progress.results.pace_s:
+    if not progress.results.pace_s:  # the time per round
         return Headline("quiet", Message("Training has begun; no round is complete yet."))
     return Headline("good", Message("Training goes well."))
 

@@ -63,7 +63,6 @@ def data_cautions(job: LocalJob) -> Iterator[Finding]:
     """Yield the warnings about the data that do not stop the job."""
     for subject, warning in job.extension.warnings().items():
         yield Finding(subject, "note", warning)
-    # The columns whose matching the owner has not confirmed.
     if columns := unconfirmed(job.config.data.matchings.get(job.name, {})):
         remedy = Remedy(
             "Check and confirm it: gossipd data check FILE --job JOB --accept.",
@@ -91,7 +90,6 @@ def failing_learner(progress: Progress) -> Finding | None:
 
 
 def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """Yield the problems of the other jobs that this peer trains."""
     for other in node.catalogue.trained():
         if other is job:
             continue
@@ -142,11 +140,10 @@ def training(job: LocalJob) -> Finding:
     progress = job.local.progress
     if withdrawal := own_withdrawal(job):
         return Finding("training", "note", withdrawal)
-    # UNMASKED means that the owner's settings refuse the job, because it has no secure aggregation.
-    # An approval would not change that, so do not ask for it.
+    # Do not ask for an approval of a job that is refused anyway. UNMASKED means that the owner's
+    # settings refuse it, because it has no secure aggregation.
     if job.board.unapproved and job.board.refusal_code != UNMASKED:
         if job.posted and job.posted.job.brings_code and (why := job.board.refusal(job.posted.job)):
-            # The job is refused anyway, so an approval would not help.
             return Finding("training", "problem", why)
         remedy = Remedy("look at it: gossipctl job approve", page="review it under Operations")
         text = "the job waits for your approval"
@@ -196,7 +193,6 @@ def _secure_sum_findings(job: LocalJob) -> Iterator[Finding]:
 
 
 def _base_findings(job: LocalJob) -> Iterator[Finding]:
-    """Report whether the job's base has arrived, and which neighbours have sent wrong bytes."""
     if (arrival := job.base.arrival) is None:
         return
     if arrival.is_whole:

@@ -68,7 +68,6 @@ def reach(node: Node) -> Finding:
     """Report whether and how the other members can reach this peer."""
     overlay = node.overlay
     me = overlay.members.me
-    # In the first three cases, it is not known yet whether others can reach this peer.
     if node.config.overlay.outbound_only and not overlay.all_links:
         return Finding(
             "reach", "note", Message("this peer is outbound only, and has reached no member")
@@ -77,7 +76,7 @@ def reach(node: Node) -> Finding:
         return Finding(
             "reach", "note", Message(f"nobody else is there to dial {', '.join(me.own_addresses)}")
         )
-    if overlay.is_hidden is None:
+    if overlay.is_hidden is None:  # not known yet
         return Finding(
             "reach", "note", Message("the other members have not tried to dial this peer yet")
         )
@@ -172,8 +171,6 @@ def _check_relays(node: Node) -> Iterator[Finding]:
         name_by_id = {names.shortest_id(entry.peer_id): entry.name for entry in member_entries}
         listed = ", ".join(f"{name} ({peer})" for peer, name in name_by_id.items())
         failures = node.overlay.dial_failures()
-        # If each failed dial looks like a machine that is off, say so. Other causes have their own
-        # finding.
         if all(failures[peer].may_be_off for peer in absent if peer in failures):
             message = Message(f"no answer from {listed}", "ask its operator to start it")
         else:
@@ -186,7 +183,6 @@ def _check_relays(node: Node) -> Iterator[Finding]:
 
 
 def _check_router(node: Node) -> Finding:
-    """Report whether the router forwards a port to this peer, and whether that matters."""
     router = node.router
     port = split_address(node.overlay.address)[1]
     if not port:

@@ -71,8 +71,6 @@ def concern(job: LocalJob) -> Headline | None:
 
 
 def _many_away(job: LocalJob) -> Message | None:
-    """Report that this peer is the only one that trains, or that at least half of the others are
-    away."""
     # `count_others` includes the members that are away. `count` does not, and includes this peer.
     others = job.local.trainers.count_others()
     away = absences(job.local)
@@ -135,7 +133,6 @@ def _incompatible_neighbour(job: LocalJob) -> Message | None:
 
 
 def _left_out(job: LocalJob) -> Message | None:
-    """Name the first other member that does not train, or is slow."""
     others = left_out(job)
     if not others:
         return None
@@ -150,7 +147,6 @@ def _left_out(job: LocalJob) -> Message | None:
 
 
 def _harmful_neighbour(job: LocalJob) -> Message | None:
-    """Name a neighbour whose model makes this peer's worse."""
     # `influence` has the measured effect of each partner's model on this peer's held-out loss. Keep
     # only the present neighbours, which do not include those that the owner has blocked.
     neighbours = job.local.view.states()
@@ -214,7 +210,6 @@ def _away(absent: list[Absence]) -> str:
             named.append(counted(len(names) - NAMED, "other"))
         return f"{', '.join(named[:-1])} and {named[-1]} are away."
     ago_s = time.time() - absent[0].since
-    # Choose the largest unit of which at least one has passed.
     length, unit = next(((s, unit) for s, unit in UNITS if ago_s >= s), (0.0, ""))
     if not unit:
         return f"{absent[0].name} is away."

@@ -121,7 +121,6 @@ def promises(
         sentences += _warn_of_possible_repeats(job)
     elif repeats_among:
         sentences += [REPEATS, f"So {HALTS}"]
-        # If the job allows smaller sums than that of all members, advise to require all.
         if smallest < repeats_among <= MAX_MEMBERS:
             sentences.append(NEED_ALL.format(members=repeats_among))
     if job.trains_script:
@@ -223,8 +222,7 @@ def described(job: LocalJob) -> SecureSums | None:
 
 
 def _repeats_among(job: LocalJob, counting: frozenset[str]) -> int | None:
-    """Return the number of members that count if this peer's update repeats, 0 if it does not, and
-    None if that is not known yet."""
+    """Compute the argument `repeats_among` of `promises`."""
     sums = job.local.progress.sums
     if sums is not None and sums.repeats and counting:
         return len(counting)
@@ -270,10 +268,8 @@ def described_draft(settings: Job) -> SecureSums | None:
 def _describe_group(
     job: LocalJob, settings: Job, shown: frozenset[str], counting: frozenset[str], origin: str
 ) -> SumGroup:
-    """Describe the `shown` members for the API, and mark those that are in `counting`.
-
-    `colluders` is the number of members that could together compute another member's update: all
-    others in a smallest group.
+    """Describe the `shown` members for the API. `colluders` is the number of members that could
+    together compute another member's update.
     """
     me = job.local.overlay.my_id
     members: list[SumMember] = [
@@ -316,7 +312,6 @@ def _can_go_on(job: LocalJob, departed: frozenset[str]) -> bool:
 
 
 def _names(job: LocalJob, peers: Iterable[str], *, with_ids: bool = False) -> str:
-    """List members in a sentence. This peer comes first, as "you"."""
     local = job.local
     me = job.local.overlay.my_id
     others = sorted((local.name_of(peer), short(peer)) for peer in peers if peer != me)
@@ -341,7 +336,6 @@ def obstacles(job: LocalJob) -> Iterator[tuple[bool, Message]]:
         )
         remedies = [ANEW, GO_ON] if _can_go_on(job, departed) else [ANEW]
         yield True, Message(problem, *remedies)
-    # Some members are not approved. That halts training only if the sum needs them.
     if needed := job.approval_keeper.needed():
         problem = f"training waits for members that you have not approved: {_names(job, needed)}"
         yield True, Message(problem, APPROVE)

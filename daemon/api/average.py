@@ -111,7 +111,7 @@ async def serve(
 async def _serve_last_mean(
     node: Node, auditor: Auditor, scope: dict[str, Any], receive: Receive, send: Send
 ) -> None:
-    """Answer with the last mean of a key, or with the status 204 if the key has had no mean."""
+    """Answer with the status 204 if the key has had no mean."""
     await Upload(receive).finish()  # reads the end of the request
     try:
         parameters = _parameters(scope["query_string"], LookupParameters)
@@ -184,7 +184,6 @@ async def _compute_response(
 
 
 def _header(node: Node, layout: Layout, mean: Mean) -> bytes:
-    """Return the safetensors header of a mean. Its metadata name the members and their weights."""
     names = {peer: node.catalogue.name_of(peer) for peer in mean.weights}
     ids = sorted(names, key=names.__getitem__)
     metadata = {

@@ -142,7 +142,6 @@ def _list_entry(job: LocalJob) -> ListedJob:
     assert posted is not None
     brief = posted.brief()
     leader = brief["author"]
-    # The members that train the job: they have a learner, and have not withdrawn.
     trainers = [
         entry.peer_id
         for entry in local.overlay.members.live()

@@ -57,8 +57,8 @@ async def revoke(
     # here. Such a *forgotten* peer still has a valid key until it is revoked.
     forgotten = _id_in(peer) if credentials.is_founder else ()
     revoked = peer_named(node.catalogue.member_names(with_relays=True, ids=forgotten), peer)
-    # The entry is None for a forgotten peer.
     former = node.overlay.table.former.get(revoked)
+    # The entry is None for a forgotten peer.
     entry = former.member.entry if former is not None else node.overlay.table.get(revoked)
     if revoked == node.overlay.my_id:
         raise refused("a peer cannot exclude itself; to end it: gossipctl leave")
@@ -102,9 +102,6 @@ def _text_on_added_jobs(node: Node, revoked: str) -> str:
 async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
     """Submit the network's first job again if its leader was revoked, because new members do not
     accept a job from a revoked leader.
-
-    `submitted` in the result is the new run's name, or ''. A `warning` says why a job that needed
-    it could not be submitted.
     """
     first = node.catalogue.first
     if first.posted is None or first.posted.brief()["author"] != revoked:

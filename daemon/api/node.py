@@ -95,8 +95,7 @@ async def status(node: Node, job: LocalJob, /) -> NodeStatus:
         "sums": secure_sums.described(job),
         "unapproved": job.board.unapproved,
         "withdrawal": job.board.withdrawal,
-        # All added jobs.
-        "other_jobs": [other.name for other in node.catalogue.shown() if other.id],
+        "other_jobs": [other.name for other in node.catalogue.shown() if other.id],  # added jobs
         "checkpoint_bytes": await node.store.in_thread(disk_usage, job.config.data_dir),
         "traffic": {
             "control_sent": traffic.control_sent,
@@ -194,7 +193,6 @@ def _own_certificate(node: Node) -> OwnCertificate:
 
 
 def _join_error(node: Node) -> str:
-    """Return why the last dial failed, if this peer is the only live member; otherwise ''."""
     failures = node.events.since(0, prefix="dial.failed")
     alone = len(node.overlay.members.live()) == 1
     return str(failures[-1].data["reason"]) if failures and alone else ""

@@ -179,7 +179,6 @@ def _trains(job: LocalJob, member: Member) -> str:
 
 
 def _accuracy(job: LocalJob, peer: str) -> float | None:
-    """Return this peer's accuracy, or that of a neighbour that shares it."""
     local = job.local
     if peer == local.overlay.my_id:
         return local.progress.results.metrics.get("accuracy_after")
@@ -246,7 +245,7 @@ def _links(graph: Neighbourhood) -> Rows:
 
 
 async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
-    """Call `run_graph_report`, one call at a time and with a time limit. Raises RpcError."""
+    """Raises RpcError if a library is missing, or the report takes too long."""
     if missing := " ".join(name for name in GRAPH_LIBRARIES if find_spec(name) is None):
         message = f"this daemon lacks libraries for graphs; install them: pip install {missing}"
         raise RpcError(Code.BAD_GRAPH, message)
@@ -294,7 +293,6 @@ async def _connect(node: Node, address: str, *, has_ticket: bool) -> JoinedNetwo
 
 
 async def _join_at_any(node: Node, addresses: tuple[str, ...]) -> JoinedNetwork:
-    """Try a ticket's addresses in order. If all fail, raise the RpcError of the last one."""
     for address in addresses[:-1]:
         with suppress(RpcError):
             return await _connect(node, address, has_ticket=True)
@@ -378,7 +376,6 @@ async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
     try:
         async with node.certificate_lock:
             enrolled = await enrol(_tcp(node), ticket, credentials.key)
-            # Take the new certificate only if it names a site, and not the one that this peer has.
             if read_chain(enrolled.chain).site not in ("", credentials.site):
                 credentials.renew(enrolled.chain)
                 node.use_certificate()
@@ -389,7 +386,7 @@ async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
         warning = f"the ticket gives this peer no site: {error}"
     except OSError as error:
         raise _not_joined(f"the certificate cannot be stored: {error}") from None
-    # The ticket has given no new site. Warn of that, unless this peer has a site of a roster.
+    # The ticket has given no new site.
     answer = await _join_at_any(node, ticket.addresses)
     if credentials.site in node.site_tickets.listed():
         return answer | {"site": credentials.site}

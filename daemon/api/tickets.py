@@ -214,8 +214,7 @@ async def _addresses_and_warning(node: Node) -> tuple[tuple[str, ...], Message]:
     # This peer does not listen, so the ticket has only other members' addresses.
     if node.overlay.address == NOWHERE:
         return addresses, NO_MESSAGE
-    # `_public_first` gives (is_loopback, is_private), so `min` finds that pair for the most public
-    # address. If even that address is loopback or private, all are.
+    # If even the most public address is loopback or private, all are.
     is_loopback_only, is_private_only = min(map(_public_first, addresses))
     if is_loopback_only:
         return addresses, LOCAL_TICKET
@@ -230,7 +229,6 @@ async def _addresses_and_warning(node: Node) -> tuple[tuple[str, ...], Message]:
 
 
 def _local_network_warning(port: int) -> Message:
-    """Warn that a ticket has only addresses of the local network."""
     return Message(
         "only peers in your local network can use this ticket, because no router forwards a port to"
         f" this daemon: forward TCP port {port} to this machine, and start it with --advertise"
@@ -244,9 +242,7 @@ def _local_network_warning(port: int) -> Message:
 
 
 def ticket_addresses(node: Node) -> tuple[str, ...]:
-    """Return up to MAX_ADDRESSES for a ticket: first those of relays, then this peer's, and then
-    those of some neighbours.
-    """
+    """Return the addresses for a ticket: those of relays, of this peer, and of some neighbours."""
     own = sorted(node.overlay.members.me.own_addresses, key=_public_first)
     relays = sorted(relay_addresses(node.overlay.table), key=_public_first)
     # Cut the relays' addresses, so that at least one of this peer's fits in.

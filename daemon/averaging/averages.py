@@ -64,7 +64,7 @@ class Averages:
         self._open: dict[str, trio.CancelScope] = {}
         self._calls: dict[str, Call] = {}  # the open calls whose values are here and checked
         self._call_added = trio.lowlevel.ParkingLot()  # the requests that wait for their call
-        self._fetches: dict[LastMean, trio.CancelScope] = {}  # the open calls of `last_mean`
+        self._fetches: dict[LastMean, trio.CancelScope] = {}
         self._used: dict[str, UsedKey] = {}  # the least recently used key comes first
         self._kept = KeptMeans(partners, policy)
         # The Trio time until which this peer keeps links to the other users.
@@ -116,8 +116,7 @@ class Averages:
             raise AverageFailed("busy", text, "fetch one after the other")
         self._check_users()
         key = digest(lookup.key)
-        # Find the highest number of a mean that this peer knows for the key. A kept mean has its
-        # number in `version`.
+        # A kept mean has its number in `version`.
         own_kept_mean = self._kept.own(key)
         number = max(
             self._used.get(key, UsedKey()).number, own_kept_mean.version if own_kept_mean else 0
@@ -164,7 +163,6 @@ class Averages:
         return values
 
     async def _call(self, key: str, request: Request, layout: Layout, values: memoryview) -> Mean:
-        """Wait for the pacing, check the values, and run a `Call` with them."""
         await trio.sleep_until(self._paced_until - BURST_S)
         began = trio.current_time()
         used_key = self._use(key, request.peers, is_call=True)
@@ -207,7 +205,7 @@ class Averages:
             return await call.run(deadline, on_mean)
         finally:
             del self._calls[key]
-            # Remember the key's last mean. The keys of `weights` are its members, the kept group.
+            # The members in `weights` become the kept group.
             used_key.advance(call.last_number, call.mean.weights if call.mean else None)
             self._keep_links()
             # The rate limit holds for each link, so count the member that has got the most notes.
@@ -262,8 +260,7 @@ class Averages:
         if used_key is None:
             return
         # With these notes, the callers agree on a group (`daemon.averaging.callers`). Their
-        # `number` is that of the last mean that the sender knows of. If there is a later mean, tell
-        # the sender.
+        # `number` is that of the last mean that the sender knows of.
         if isinstance(note, AverageStep | AverageAgain):
             used_key.on_note(peer, note, has_call=note.key in self._calls)
             if note.is_calling and note.number < used_key.number:

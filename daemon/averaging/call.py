@@ -75,7 +75,7 @@ class Call:
         # `request.after` is the number of the key's last mean, as the caller states it. It may be
         # too high, so `last_number` does not depend on it until this call's mean exists.
         after = used.number if request.after is None else request.after
-        self._number = after + 1  # the number of this call's mean
+        self._number = after + 1  # of this call's mean
         self.last_number = used.number  # of the last mean that this peer knows of
         # The name under which the blobs of this mean are fetched; it is equal at all callers.
         self.scope = f"{SCOPE}#{digest((request.key, after))}"
@@ -224,10 +224,9 @@ class Call:
         )
         if own_slice is None:
             return None
-        # Put all slices into the group's order. Masked slices have to be decoded into the mean.
-        # Unmasked slices already hold the mean, so `OpenMean` only checks them.
         slices = incoming.take(SLICE)
         slices.insert(own_index, own_slice)
+        # `OpenMean` decodes masked slices. Unmasked ones hold the mean, and are only checked.
         mean = await self._compute(group, means.OpenMean(dtype_counts, terms, is_masked), *slices)
         if is_masked:
             return [mean]
@@ -332,7 +331,7 @@ class Call:
         return AverageFailed("late", text, remedy, peers)
 
     def _timed_out(self) -> AverageFailed:
-        """Return the error for a timeout. It says at which stage the call was stuck."""
+        """Say at which stage the call was stuck."""
         request = self.request
         callers = self.callers
         others = callers.others()
@@ -341,7 +340,6 @@ class Call:
         if callers.mask is not None and callers.given_up is None and self._awaited:
             peers = set(self._awaited)
             reason = f"the data of {self._names(peers)} have not arrived"
-        # Too few members have called.
         elif len(others) + 1 < request.min_peers:
             gave_up = callers.ever_called - others
             peers = callers.absent() | gave_up
@@ -357,7 +355,6 @@ class Call:
                 remedy = "all must give the same after=; see: gossipd manual average"
             if too_old := [*filter(self._partners.is_too_old, peers)]:
                 remedy = f"gossipd must be upgraded at {self._names(too_old)}"
-        # Enough members have called, but they have not agreed on a group.
         else:
             peers = set(others)
             reason = f"no group was agreed with {self._names(peers) or 'other members'}"
@@ -404,8 +401,7 @@ def _terms(group: MaskForGroup, *, is_masked: bool) -> tuple[Term, ...]:
     if the weights give no mean.
     """
     weights = [ready.weight for ready in group.members.values()]
-    # Only the ratios of the weights matter. In a masked sum, scale them so that the smallest is 1,
-    # as the masking requires. Otherwise scale them so that the largest is 1.
+    # Only the ratios of the weights matter. The masking requires that the smallest is 1.
     unit = min(weights) if is_masked else max(weights)
     if not unit:
         text = "a weight of a masked average is 0" if is_masked else "all weights are 0"

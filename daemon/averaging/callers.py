@@ -122,7 +122,7 @@ class Callers:
         self._admitted_by: dict[str, Named] = {}  # by member: whom its call admits
         self._deadline = math.inf  # the Trio time at which the call times out
         self._is_open = False  # True from `begin` to `leave`
-        self._has_gathered = False  # only the first attempt waits for callers (`_gather`)
+        self._has_gathered = False
         # The notes that wait to be sent, by member and kind.
         self._unsent: dict[str, dict[type, GroupTerms | SumState]] = {}
         self._differences: dict[str, str] = {}  # by member: how its layout differs, in words
@@ -168,9 +168,7 @@ class Callers:
         return self.mask
 
     async def _gather(self) -> None:
-        """Wait for the other callers, before the first attempt. The wait ends early if the shortcut
-        succeeds, or if the mean is over. Raises AverageFailed if a caller has another layout.
-        """
+        """Wait for the other callers. Raises AverageFailed if one has another layout."""
         request = self._request
 
         def has_ended() -> bool:
@@ -206,21 +204,19 @@ class Callers:
             now = trio.current_time()
             return trio.move_on_at(min(now + seconds, (now + self._deadline) / 2))
 
-        # Step 1: wait for `min_peers` callers, and then for the grace period. If callers leave
-        # meanwhile, so that too few remain, start again.
+        # Start again if callers leave during the grace period, so that too few remain.
         while True:
             await self.until(lambda: has_ended() or is_quorum())
             with at_most(request.grace_s):
                 await self.until(lambda: has_ended() or expects_no_more() or not is_quorum())
             if has_ended() or is_quorum():
                 break
-        # Step 2: if the shortcut has succeeded, the group is chosen. Otherwise give it up.
-        if self.mask is not None:
+        if self.mask is not None:  # the shortcut has succeeded
             return
         self._give_up_shortcut()
         if mismatch := self.mismatch():
             raise mismatch
-        # Step 3: give the callers time to link with each other, so that all get into the group.
+        # Give the callers time to link with each other, so that all get into the group.
         with at_most(LINKING_S):
             await self.until(lambda: self.is_over or is_settled())
 
@@ -445,12 +441,10 @@ class Callers:
         """Take a member's note with this call's key."""
         if peer not in self._linked or peer not in self._partners.overlay.links:
             return
-        # The member reports the number of the key's last mean.
         if isinstance(note, AverageOver):
             if note.number > self._after:
                 self.last_numbers[peer] = note.number
-        # The member calls for an earlier or a later mean of this key.
-        elif note.number != self._after:
+        elif note.number != self._after:  # the member calls for another mean of this key
             self.other_numbers[peer] = note.number + 1
             if peer in self._used.callers and peer not in self.kept_group:
                 self._give_up_shortcut()  # it will call again, and then may join the group
@@ -502,7 +496,6 @@ class Callers:
         self.handle(*new_events, events.Received(peer, note.note))
 
     def _send_notes(self) -> None:
-        """Send the waiting notes. Those for members without a link are dropped."""
         step = partial(AverageStep, self._key_digest, self._after, self._layout_digest)
         for peer in sorted(self._unsent.keys() & self._linked):
             for kind, note in self._unsent[peer].items():

@@ -82,7 +82,7 @@ class LastMean:
             await self._await_a_link()
             await self._ask()
             self.number = self._highest_number()
-            # This peer's own copy is the last mean. A blob's `version` is the mean's number.
+            # A blob's `version` is the mean's number.
             if own is not None and own.version >= self.number:
                 return await self._parse_mean(own.data, own.version)
             if not self._keepers():
@@ -168,8 +168,7 @@ class LastMean:
     # Fetching.
 
     async def _fetch(self, peer: str) -> tuple[Layout, Mean]:
-        """Fetch the mean from a member. Raises FetchFailed, and AverageFailed if it is too
-        large."""
+        """Raises FetchFailed, and AverageFailed if the mean is too large."""
         offered_sizes = []  # empty until the member has offered its mean
 
         def check(offer: Offer) -> None:

@@ -60,7 +60,7 @@ class Copy:
 class Copies:
     """The result of `find_copies`."""
 
-    # These folders and files can be deleted, because no other job uses them.
+    # These folders and files can be deleted.
     folders: list[Copy]
     hashes: list[Path]
     stays: list[str]  # sentences that tell the owner what is not deleted
@@ -93,8 +93,7 @@ def find_copies(node: Node, job: LocalJob) -> Copies:
             f" Delete it yourself: {', '.join(map(str, damaged))}"
         )
     hashes = record_hashes.files_by_job(node.config.data_dir)
-    # The hashes of the other jobs stay, although their records may be about the same people. So
-    # take them out of `hashes`; all that remain there are deleted.
+    # The hashes of the other jobs stay, although their records may be about the same people.
     jobs_with_hashes = []
     for other in other_jobs:
         if hashes.pop(other.id, None):
@@ -184,9 +183,7 @@ def _all_copies(node: Node) -> list[Copy]:
 
 
 def _needs(node: Node, job: LocalJob, copy: Copy) -> bool:
-    """Whether a copy must stay because of this job. A job that this peer does not train needs only
-    the uploads that the owner has chosen for it.
-    """
+    """Whether a copy must stay because of this job."""
     if job in node.catalogue.trained():
         return _uses(job, copy)
     return job.id in copy.needed_by

@@ -148,8 +148,7 @@ async def _job_with_columns(job: LocalJob, posted: PostedJob) -> Job:
 
 
 def _figures_by_owner(job: LocalJob, run: str) -> dict[str, Figures]:
-    """Return the figures that the owners have shared, without malformed ones."""
-    return job.notices.read(FIGURES, run)
+    return job.notices.read(FIGURES, run)  # leaves out malformed ones
 
 
 def _job_with_scales(job: LocalJob) -> PostedJob:

@@ -171,9 +171,7 @@ async def export_folder(
 
 
 async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
-    """Write a run's last model to `target`: from the running learner if that has it, and otherwise
-    from the run's checkpoint.
-    """
+    """Export a run's last model, from the running learner or else from the run's checkpoint."""
     progress = job.local.progress
     # A finished learner that is still loaded (`is_ready`) has the final model. Otherwise, if the
     # run has ended, `make_final` makes sure that its checkpoint has the final model, or raises.
@@ -194,9 +192,7 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
 
 
 async def _refuse_if_other_runs(job: LocalJob, run: str) -> None:
-    """Raise an RpcError that names the runs with a checkpoint, if there are any. This is for a
-    current `run` that has no model here, and will get none.
-    """
+    """Raise an RpcError that names the runs with a checkpoint, if there are any."""
     other_runs = [saved.run for saved in await StoredRuns(job).all() if saved.newest is not None]
     if other_runs:
         remedy = Remedy(
@@ -216,7 +212,7 @@ async def _saved_run_to_read(job: LocalJob, run: str) -> SavedRun | None:
     try:
         await _current_run(job)
     except NotTraining:
-        # No learner runs. Unless one is starting, use the run's `newest` checkpoint, if it has any.
+        # No learner runs. `newest` is the run's newest checkpoint.
         if job.local.progress.state is not State.STARTING:
             saved = await StoredRuns(job).find(job.run)
             return saved if saved is not None and saved.newest is not None else None
@@ -262,12 +258,8 @@ async def gather(
 async def _gather(
     job: LocalJob, run: Run, folder: Path, moments: int, *, neighbours: bool
 ) -> GatheredModels:
-    """Write models into a folder, so that another process can evaluate them while the training goes
-    on.
-
-    These are this peer's models of `moments` successive rounds (fewer if it does not train), and
-    with `neighbours` the newest model of each neighbour. Each model is a file of raw float32
-    values. about.json has what is needed to load the same data.
+    """Write models as files of raw float32 values, so that another process can evaluate them while
+    the training goes on. A peer that does not train writes fewer than `moments` of its own.
     """
     local = job.local
     posted = job.posted
@@ -418,7 +410,6 @@ def _learner_errors() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _file_errors() -> Iterator[None]:
-    """Convert an OSError of the block, which handles the user's model file, to an RpcError."""
     try:
         yield
     except OSError as error:

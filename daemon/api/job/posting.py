@@ -1,7 +1,5 @@
 """The control API's methods that show, approve and submit a job, and pause, stop or resume it.
 
-A job may bring code, which the owner has to read before approving it.
-
 Before a study computes totals, the learner compares the owner's records with those of earlier runs.
 If only a few differ, the results could reveal them, so the owner is asked. `job.extension` is the
 study's part of a job, and has the state of this *comparison*.
@@ -100,7 +98,6 @@ async def show(
         return await _show_earlier_run(job, run)
     if (posted := board.posted) is None:
         return {"version": 0, "job": None}
-    # Collect what the owner reads before approving. `ShownJob` explains each key.
     study = job.extension.approval_details(node.store)
     leader = posted.brief()["author"]
     changes = board.changes
@@ -108,7 +105,7 @@ async def show(
     template = job.templates.current() if posted.job.trains_script else None
     # `own_run` is the run that this peer's owner has submitted last.
     own_template = template if posted.run == board.own_run else None
-    return {
+    return {  # `ShownJob` explains each key
         **posted.brief(),
         "unapproved": board.unapproved,
         "restored": board.is_restored,
@@ -153,9 +150,7 @@ def _written_length(job: LocalJob, template: Job) -> WrittenLength:
 
 
 def _job_with_run(node: Node, run: str) -> LocalJob | None:
-    """Return the job whose current run has this name, or None. So a client that names a run need
-    not name its job.
-    """
+    """Find the job of a current run, so that a client that names the run need not name its job."""
     return next((job for job in node.catalogue.shown() if job.run == run), None)
 
 
@@ -280,8 +275,6 @@ async def approve(
     await node.application.check_approval(job, least_records)  # the study may refuse it
     # None leaves the approval open, so that all members at the next sum count.
     approved_members = None if unseen else _members_to_approve(job, members)
-    # If the job is approved already, and neither `later` nor `least_records` asks for more, only
-    # the members for secure sums change.
     changes_only_members = not (job.board.unapproved or later or least_records)
     if posted.job.privacy.secure_aggregation and changes_only_members:
         await job.spreader.approve_members(posted, approved_members)
@@ -381,16 +374,13 @@ async def submit(
 
 
 def _correct_template(job: LocalJob, template: Job) -> SubmittedJob:
-    """Replace the template of the current job.
-
-    This is only for a job that this peer has submitted with an earlier release, so that its
-    template had to be guessed. Raises RpcError otherwise.
+    """Replace the current job's template, which had to be guessed because this peer has submitted
+    the job with an earlier release. Raises RpcError for any other job.
     """
     posted = job.posted
     if posted is None or posted.run != job.board.own_run or not job.templates.is_assumed():
         raise job_invalid(NO_TEMPLATE)
-    # Both jobs must be for scripts. A job with an experiment's number was made from a template, so
-    # it is not a template itself.
+    # A job with an experiment's number was made from a template, so it is not a template itself.
     if not (posted.job.trains_script and template.trains_script) or template.experiment.number:
         raise job_invalid(NO_TEMPLATE)
     job.templates.correct(template)
@@ -450,10 +440,8 @@ async def post(
 
 
 async def _why_owner_is_asked(job: LocalJob, *, waits: bool) -> str:
-    """If the run that the owner has just submitted waits for that owner's own approval, return a
-    text that says why. Otherwise return ''.
-
-    With `waits`, the learner first gets up to COMPARISON_S to compare the records.
+    """Say why the run that the owner has just submitted waits for that owner's approval, or ''.
+    With `waits`, the learner first gets time to compare the records.
     """
     run = job.run
 

@@ -138,8 +138,8 @@ async def confirm(
     run = "" if posted is None else posted.run
     by_run = await store.in_thread(declared, store)
     by_run[run] = by_run.get(run, 0.0) + epsilon
-    # The declared ε is added to the current run, but any approved run may have spent it. So give
-    # each approved run an entry, even of 0, which marks it as a run that may have spent ε.
+    # The declared ε is added to the current run, but any approved run may have spent it. An entry,
+    # even of 0, marks such a run.
     if epsilon:
         for known_job in node.catalogue.jobs():
             if known_job.board.approval.run:

@@ -147,8 +147,7 @@ async def repeat(
     if continues and roster and not local.progress.start.has_begun and is_fresh:
         raise refused(NO_MODEL)
 
-    # The new roster is the old sites + `new_sites` − `dropped`. A site is dropped if it is gone and
-    # not in `add`, or if `without` names it. Unlike in `begin`, such a site leaves the roster.
+    # Compute the new roster. Unlike in `begin`, a site in `without` leaves it.
     trainers = _live_trainers(job)
     added_by_name = {*map(site_name, add or ())}
     dropped_by_name = {*map(site_name, without or ())}
@@ -183,7 +182,6 @@ async def repeat(
 
 
 def _live_trainers(job: LocalJob) -> list[str]:
-    """Return the ids of the live members that can train, and have not withdrawn from the job."""
     local = job.local
     # `whole` also has the members outside a closed study, which a repeat may add to it.
     live = local.closed_group.whole.members.live()
@@ -197,9 +195,7 @@ def _live_trainers(job: LocalJob) -> list[str]:
 def _new_sites(
     job: LocalJob, study: Study, trainers: list[str], *, add: set[str], without: set[str]
 ) -> list[str]:
-    """Return the sites that a repeat adds to the roster: those of `trainers`, and those in `add`.
-    A job without a roster gets none.
-    """
+    """Return the sites that a repeat adds to the roster."""
     # `sites.of` gives '' for a member that is certified for no site.
     joined = {*map(job.local.sites.of, trainers)} - {""}
     excluded = excluded_sites(job) - add
@@ -212,7 +208,7 @@ def _new_sites(
 
 
 def next_seed(run: str) -> int:
-    """Return the seed for the version that follows a run: 31 bits of the hash of the run's name."""
+    """Return a seed of 31 bits for the version that follows a run."""
     return int.from_bytes(hashlib.sha256(run.encode()).digest()[:4]) >> 1
 
 
@@ -276,9 +272,7 @@ def _job_to_post_again(job: LocalJob, *, compares_anew: bool = False) -> PostedJ
 
 
 def _on_roster(typed: list[str], study: Study) -> list[str]:
-    """Normalize the site names that the user has typed. Raises RpcError if one is not on the
-    roster.
-    """
+    """Normalize the typed names of sites. Raises RpcError if one is not on the roster."""
     names = [*map(site_name, typed)]
     for name in names:
         if name not in study.sites:

@@ -52,18 +52,17 @@ async def list_runs(node: Node, job: LocalJob, /) -> DescribedRuns:
     # Some metrics may still be only in memory.
     await job.local.rounds.write()
     script_runs: list[DescribedRun] = []
-    if job.posted is not None and has_table(job):  # the table of a script's runs
+    if job.posted is not None and has_table(job):
         script_runs = await job.local.store.in_thread(describe_runs, job, job.posted)
     # The package `gossipd_study` (`application`) describes the other runs that have trained.
     described = {version for run in script_runs for version in run["versions"]}
     saved = await StoredRuns(job).all_but(described)
     trained = [run for run in saved if run.metadata and run.metadata.round]
     other_runs = await node.application.describe_runs(job, trained, with_current=not script_runs)
-    # Reversed below: the current run comes first, and then the others from the newest.
     ordered = sorted(
         [*other_runs, *script_runs], key=lambda run: (run["is_current"], run["number"])
     )
-    return {"runs": ordered[::-1]}
+    return {"runs": ordered[::-1]}  # the current run, and then the others from the newest
 
 
 @method(
@@ -124,7 +123,6 @@ async def delete(
 ) -> DeletedRuns:
     """Permanently delete the checkpoints of runs; if one of them is refused, delete none.
     A pretrained model that nothing else needs is deleted with them. Metrics stay."""
-    # Check all names before anything is deleted.
     chosen = {run: await StoredRuns(job).named(run) for run in runs}
     if old:
         chosen |= {saved.run: saved for saved in await _old_runs(job)}
@@ -145,9 +143,7 @@ async def delete(
 
 
 async def _rows_and_names(job: LocalJob) -> dict[str, tuple[int, str]]:
-    """Return the row number and the name that job.runs shows for each version of the job. It is
-    empty if the job's runs have no table.
-    """
+    """Return the row number and the name that job.runs shows for each version of the job."""
     store = job.local.store
     return await store.in_thread(names_by_version, store) if has_table(job) else {}
 

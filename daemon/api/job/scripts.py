@@ -127,9 +127,7 @@ async def _require_final_model(job: LocalJob, finished: Answer) -> Answer:
 
 
 def _with_missed_run(job: LocalJob, request: Request, waiting: Answer) -> Answer:
-    """Change the answer for a script that waits for a missed run. It may attach if a neighbour has
-    sent that run's model. If the model cannot be shared, the answer says why.
-    """
+    """Let a script attach to a missed run whose model has arrived, or say why none will come."""
     wanted = Experiment(waiting.experiment, request.config, request.name)
     if received := job.missed_runs.received(wanted):  # the id of the run whose model has arrived
         return replace(waiting, action=Action.ATTACH, version=received, is_finished=True)
@@ -182,7 +180,6 @@ async def expect(
 
 
 def _check_name_and_config(name: str, config: dict[str, Any]) -> None:
-    """Raise RpcError unless a run can have this name and config."""
     if reason := why_no_text(name):
         raise job_invalid(f"the run's name {reason}")
     if reason := why_no_config(config):

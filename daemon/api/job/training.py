@@ -74,9 +74,7 @@ async def status(job: LocalJob, /) -> TrainStatus:
 
 
 def progress_of(job: LocalJob) -> TrainProgress:
-    """Return this peer's progress, including what it waits for, and whether the other peers' final
-    models equal its own.
-    """
+    """Return this peer's progress, as the status shows it."""
     local = job.local
     answer: TrainProgress = {
         **local.progress.to_json(),
@@ -115,7 +113,6 @@ def _untrained_parts(job: LocalJob) -> list[list[int]]:
         # Count absent members too, because they may have left after their work.
         entries = [member.entry for member in table.members()]
     else:
-        # Count only the live members that train now.
         absent = local.members.interrupted.keys() | job.left_out.members().keys()
         entries = [entry for entry in table.live() if entry.peer_id not in absent]
     gaps = untrained_parts(job.posted.job.partition.parts, entries)
@@ -255,9 +252,8 @@ async def get(
     # Write the metrics that are still in memory, so that the store has all rounds.
     if limit > 0 or points > 0 or run:
         await job.local.rounds.write()
-    # Refuse a run that this peer does not know.
     if run and run != job.local.progress.run:
-        await StoredRuns(job).check(run)
+        await StoredRuns(job).check(run)  # raises for an unknown run
     run = run or ("" if job.posted is None else job.posted.run)
     max_rounds = max(0, min(limit, MAX_HISTORY))
     # 2**53 is above every round, and fits into the database's integers.
