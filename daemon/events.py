@@ -227,7 +227,6 @@ def _line(data: dict[str, Any]) -> str:
 
 
 def _shown(value: Any) -> Any:
-    """Format a value for the log: short ids, and numbers with four digits."""
     if isinstance(value, list):
         return ",".join(str(_shown(item)) for item in value)
     if isinstance(value, float):

@@ -32,7 +32,6 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
     in the messages.
     """
     problems = []
-    # The network.
     addresses = [("overlay.advertise", a) for a in config.overlay.advertise]
     addresses += [("overlay.join", a) for a in config.overlay.join if not is_ticket(a)]
     if config.overlay.listen:
@@ -55,10 +54,9 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
     if len(config.overlay.advertise) > MAX_ADDRESSES:
         message = f"can have at most {MAX_ADDRESSES} addresses"
         problems.append(Problem(source, "overlay.advertise", message))
-    # The data. `data.own` has the owner's settings for reading its table.
     if config.data.source and (wrong := check_source(source_of(config.data.source))):
         problems.append(Problem(source, "data.source", wrong))
-    problems += check_own(config.data.own, source)
+    problems += check_own(config.data.own, source)  # the owner's settings for reading its table
     problems += _check_matchings(config.data, source)
     if config.data.part and not _is_part(config.data.part):
         hint = "write k or k/n with 1 ≤ k ≤ n, such as 3/20"
@@ -67,7 +65,6 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
         Problem(source, "learner.allow", wrong)
         for reference in config.learner.allow if (wrong := check_allowed(reference))
     ]  # fmt: skip
-    # The simulated attack, and the peer's name.
     if config.lie.attack:
         try:
             parse_attack(config.lie.attack)
@@ -79,9 +76,7 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
 
 
 def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
-    """Check `data.matchings`, which has a matching for each job. A matching is a dict of tables,
-    whose names must be in ALL_KEYS.
-    """
+    """Check `data.matchings`, which has a dict of tables for each job."""
     problems = []
     for job, matching in data.matchings.items():
         key = f"data.matchings.{job}"
@@ -115,9 +110,7 @@ def _check_texts(matching: dict[str, Any], key: str, source: str) -> list[Proble
 
 
 def check_merged(config: Config, source: str) -> list[Problem]:
-    """Return the problems that show only in the complete configuration, in which all sources are
-    merged.
-    """
+    """Return the problems that show only when all sources are merged."""
     problems = _check_control(config.control, source)
     for key in ("listen", "advertise", "insecure"):
         if config.overlay.outbound_only and getattr(config.overlay, key):

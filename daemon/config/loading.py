@@ -109,9 +109,7 @@ def config_of(
 
 
 def read_file(path: Path, problems: list[Problem]) -> dict[str, Any]:
-    """Read a TOML file. If that fails, append the reasons to `problems`, and return an
-    empty table.
-    """
+    """Read a TOML file. If that fails, append the reasons to `problems`, and return {}."""
     try:
         return read_toml(path)
     except FileNotFoundError:
@@ -204,9 +202,7 @@ def _merge(merged: dict[str, Any], layer: Mapping[str, Any]) -> None:
 
 
 def reloaded(old: Config, new: Config) -> tuple[Config, list[str]]:
-    """Return the old configuration with the new values of the RELOADED keys, and a list of the
-    other keys that have changed. Those need a restart.
-    """
+    """Return `old` with the new values of the RELOADED keys, and the other keys that differ."""
     updated = old
     for dotted in RELOADED:
         section_name, key = dotted.split(".")

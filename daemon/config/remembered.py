@@ -103,8 +103,7 @@ def recall(
     """
     problems: list[Problem] = []
     warnings: list[str] = []
-    # Step 1: read what this start names. That tells where the data directory is, which holds the
-    # memory of the last start.
+    # Read this start's settings first, because they name the data directory with the memory.
     variables = read_environ(environ, problems)
     options = nested(flags)
     given_now = _dotted(variables) | _dotted(options)
@@ -113,14 +112,13 @@ def recall(
     data_dir = _data_dir(_dotted(config_file.table) | given_now)
     last = Memory() if forget else _read(data_dir / FILE, warnings)
 
-    # Step 2: if no file is named, use the last start's file.
     remembered = dict(last.given)
     if not named and last.file:
         config_file = _file_of_last_start(last, default=config_file)
         remembered = _settings_of_lost_file(last, warnings) | remembered
 
-    # Step 3: drop each remembered setting that is given now, or has changed in the file. All
-    # settings of a named or different file count as changed.
+    # Drop each remembered setting that is given now, or has changed in the file. All settings of a
+    # named or different file count as changed.
     file_settings = _dotted(config_file.table)
     is_same_file = not named and str(config_file.path.absolute()) == last.file
     changed = _changed_keys(file_settings, last.in_file if is_same_file else {})
@@ -141,11 +139,10 @@ def recall(
     had_upload = upload_with(str(last.given.get(SOURCE)))
     if had_upload:
         _separate_upload_settings(remembered, config_file.table.get("data"), warnings)
-    # Step 4: keep the file's relative paths of data valid in another working directory.
+    # Keep the file's relative paths of data valid in another working directory.
     folder = _anchor_folder(file_settings, changed, last.folder if is_same_file else "")
     _anchor_paths(config_file.table, file_settings, folder)
 
-    # Step 5: build the configuration.
     layers = [
         (str(config_file.path), config_file.table),
         (f"{data_dir / FILE} (see {FORGET})", _remembered_table(remembered, config_file, data_dir)),
@@ -154,8 +151,7 @@ def recall(
     ]
     config = config_of(layers, config_file.path, [*config_file.problems, *problems])
     _warn_of_missing_data(config, warnings)
-    # Step 6: collect what the next start should remember. A lost file stays in the memory, because
-    # it may come back.
+    # A lost file stays in the memory, because it may come back.
     has_file = is_same_file or config_file.path.exists()
     memory = Memory(
         given=remembered | _absolute(_site_settings(given_now), _working_directory()),
@@ -227,7 +223,6 @@ def _anchor_paths(table: dict[str, Any], file_settings: Settings, folder: str) -
 
 
 def _remembered_table(remembered: Settings, file: _ConfigFile, data_dir: Path) -> dict[str, Any]:
-    """Return the remembered settings as a table, which is one layer of the configuration."""
     if file.is_recalled:
         # Keep the present data directory. The file may name it relative to another folder, or may
         # name the directory from which a backup was made.
@@ -395,16 +390,13 @@ def _anchor_folder(file_settings: Settings, changed: set[str], last_folder: str)
 
 
 def _absolute(settings: Settings, folder: str) -> Settings:
-    """Return the settings with absolute paths of data. Relative paths are resolved against
-    `folder`.
-    """
+    """Return the settings with their paths of data resolved against `folder`."""
     absolute = dict(settings)
     if isinstance(path := absolute.get(DATASETS), str) and path:
         absolute[DATASETS] = os.path.join(folder, os.path.expanduser(path))
     source = absolute.get(SOURCE)
-    # A source is a path unless it is empty, a built-in name, or a reference to code. A
-    # path may begin with its kind, as in 'folder:pictures'. `source_of` adds the kind that a file's
-    # extension implies.
+    # A path may begin with its kind, as in 'folder:pictures'. `source_of` adds the kind that a
+    # file's extension implies.
     if (
         isinstance(source, str)
         and source

@@ -107,7 +107,7 @@ class Tokens:
 class Access:
     """The access rules of one listener."""
 
-    tokens: Tokens | None = None  # None for the control socket, which needs none
+    tokens: Tokens | None = None  # None for the control socket
     hosts: frozenset[str] = frozenset()  # the host names that a request's Host header may have
     loopback_names: bool = False  # whether all names of the loopback interface are accepted too
 

@@ -75,9 +75,7 @@ class ControlApp:
         average: Application | None = None,
         websockets: OpenWebsockets | None = None,
     ) -> None:
-        """`transfers` serves the paths for model files, and `average` the path /average. If one of
-        them is None, this listener does not have those paths.
-        """
+        """If `transfers` or `average` is None, this listener does not have their paths."""
         self._average = average
         self._refusals = refusals or Refusals()
         self._transfers = transfers
@@ -243,8 +241,6 @@ class ControlApp:
 
 
 def _split(path: str) -> tuple[str, str]:
-    """Split a URL's path into the API's path and a job's name: '/rpc/a' gives ('/rpc', 'a'). The
-    name is '' if there is none.
-    """
+    """Split off a job's name: '/rpc/a' gives ('/rpc', 'a'), and '/rpc' gives ('/rpc', '')."""
     first, _, job = path[1:].partition("/")
     return (f"/{first}", job) if job and f"/{first}" in ("/rpc", *PATHS) else (path, "")

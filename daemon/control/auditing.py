@@ -137,7 +137,6 @@ class Auditor:
         reading = (WHO.get(), action, job)
         if reading in self._read_until:
             return
-        # Try again after RETRY_S if the entry cannot be written, and otherwise after REPEATS_S.
         self._read_until[reading] = now + RETRY_S
         # Shielded: the caller's next calls write no entry, so this one must not be cancelled.
         with trio.CancelScope(shield=True):
@@ -180,8 +179,7 @@ def _writer() -> trio.CapacityLimiter:
 
 
 async def note(data_dir: Path, action: str, **details: Any) -> None:
-    """Write an entry, in a thread. The entry is written also if the caller is cancelled, because
-    its action may have taken place."""
+    """Write an entry, also if the caller is cancelled, because its action may have taken place."""
     write = functools.partial(audit.note, data_dir, action, **details)
     with trio.CancelScope(shield=True):
         await trio.to_thread.run_sync(write, limiter=_writer())

@@ -208,8 +208,7 @@ def _resolve_call(item: Any, caller: _Caller) -> tuple[Method, dict[str, Any]]:
     name = item.get("method") if isinstance(item, dict) else None
     method = caller.methods.get(name) if isinstance(name, str) else None
     arguments, error = _bind_arguments(item, method)
-    # Report the first of these errors: the request's form, the method's name, the permission, the
-    # arguments. A list here is a batch inside a batch, which JSON-RPC does not allow.
+    # A list here is a batch inside a batch, which JSON-RPC does not allow.
     if isinstance(item, list) or error.get("code") == Code.INVALID_REQUEST:
         raise RpcError(Code.INVALID_REQUEST, "not a JSON-RPC 2.0 request")
     if method is None:

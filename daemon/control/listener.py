@@ -93,7 +93,7 @@ class Clock:
         self._scope.deadline = trio.current_time() + HEAD_LIMIT_S
 
     def stop(self) -> None:
-        """Remove the deadline while an admitted request is served."""
+        """Remove the deadline."""
         self._scope.deadline = math.inf
 
     def cut(self) -> None:
@@ -174,7 +174,6 @@ class _Connections:
             await self.handle(socket_stream)
 
     async def handle(self, socket_stream: trio.SocketStream) -> None:
-        """Serve one connection until it ends."""
         stream = _BoundedStream(socket_stream)
         is_served = len(self._open) < MAX_CONNECTIONS
         if not is_served and len(self._refused) >= MAX_REFUSED:
@@ -299,8 +298,7 @@ class _BoundedStream(trio.abc.HalfCloseableStream):
         size = min(max_bytes or RECEIVE_BYTES, RECEIVE_BYTES)
         if not self._may_get_memory:
             return await self._stream.receive_some(size)
-        # The first read of a Unix socket also takes the descriptor of the client's shared memory,
-        # if there is one. The kernel closes any that come later.
+        # Only the first read takes a descriptor. The kernel closes any that come later.
         self._may_get_memory = False
         try:
             data, self.memory = await passed_memory.receive(self.socket, size)

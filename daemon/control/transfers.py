@@ -38,7 +38,6 @@ from daemon.control.responses import Receive, Send, reply
 from gossipd.system.files import remove_tree
 from gossipd.system.private import make_private_folder
 
-# The HTTP paths that send a tar archive, and the method that each calls.
 ARCHIVES = {"/models": "model.gather", "/folder": "model.export_folder"}
 PATHS = ("/model", *ARCHIVES)
 MAX_TRANSFERS = 4

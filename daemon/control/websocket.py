@@ -68,7 +68,7 @@ class OpenWebsockets:
 
 
 class Connection:
-    """An accepted websocket. `serve` answers its calls, and `follow` streams events to it."""
+    """An accepted websocket."""
 
     def __init__(
         self,

@@ -76,9 +76,7 @@ class Credentials:
 
     @property
     def network(self) -> str:
-        """The id of the network to which this peer's certificate belongs; '' without a
-        certificate.
-        """
+        """The id of this peer's network; '' without a certificate."""
         return id_of_key(authority_key(self.authority)) if self.chain else ""
 
     @property
@@ -221,11 +219,8 @@ class Credentials:
         return contexts(identity, identity, self.authority)
 
     def _join(self, enrolled: Enrolled) -> None:
-        """Adopt a network's authority and this peer's chain, and write network.crt and
-        identity.pem.
-
-        A crash between the two writes can leave a chain that does not match network.crt.
-        `_read_membership` ignores such a chain.
+        """Store a network's authority and this peer's chain. A crash between the two writes can
+        leave a chain that does not match network.crt, which `_read_membership` ignores.
         """
         self.authority = enrolled.authority
         self.chain = enrolled.chain
@@ -238,9 +233,7 @@ class Credentials:
         write_secret(self._folder / "identity.pem", text)
 
     def _read_membership(self) -> None:
-        """Load the authority and this peer's chain. If they are missing or do not match, the chain
-        stays empty.
-        """
+        """Load the authority and this peer's chain, if they exist and match."""
         try:
             (self.authority,) = from_pem((self._folder / "network.crt").read_bytes())
             self.chain = from_pem((self._folder / "identity.pem").read_bytes())

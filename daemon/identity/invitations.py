@@ -139,8 +139,7 @@ class Registrar:
         return write_ticket(ticket), ticket
 
     async def tickets(self) -> list[tuple[StoredTicket, list[str]]]:
-        """Return the tickets that can still be used, each with the ids of the peers that used
-        it."""
+        """Return the tickets that can still be used, each with the peers that have used it."""
         invitations = await self._store.in_thread(self._store.invitations, time.time())
         return [(ticket, used) for ticket, used in invitations if len(used) < ticket.uses]
 
@@ -257,7 +256,6 @@ class Registrar:
                             raise Denied("busy", reason) from None
                     except Denied as error:
                         silent.discard(issuer)
-                        # Try the next issuer if this one is too old, or does not know the ticket.
                         if error.kind == "older":
                             denied = error
                         elif error.kind != "unknown" or is_accepted:
@@ -288,8 +286,7 @@ class Registrar:
         """Return the refusal for a ticket that no issuer has recognized.
 
         Only a ticket's maker knows the ticket, and it may be an issuer that is absent or has not
-        answered (`silent`). If there is such an issuer, the refusal has the kind "away", which
-        means "try again later".
+        answered (`silent`). The kind "away" then means "try again later".
         """
         if silent:
             return Denied("away", AWAY)
@@ -308,7 +305,6 @@ class Registrar:
         If `key` is a new key, the member must also send a `revocation` of its old id that names the
         new id as its successor.
         """
-        # Step 1: check that the member may have a new certificate, and that this peer may issue it.
         member = check_chain(chain, self.authority, time.time())
         new_id = key_id(key)
         revocations = self._overlay.members.revocations
@@ -324,14 +320,12 @@ class Registrar:
             raise Denied("role", "that member is no issuer")
         if member.is_relay and new_id != member.peer_id:
             raise Denied("role", "a relay keeps its key, so that it can be removed")
-        # Step 2: make the certificate, with the same role and site. An issuer without a site may
-        # get one now.
         site = member.site
         if member.role == "issuer" and not site and self._sites is not None:
             site = self._sites.site_for_issuer(member.peer_id)
         new_chain = self._certify(key, member.role, site, is_relay=member.is_relay)
-        # Step 3: for a new key, revoke the old id before the certificate is given. Otherwise one
-        # member would have two valid ids.
+        # Revoke the old id before a new key's certificate is given. Otherwise one member would have
+        # two valid ids.
         if new_id != member.peer_id:
             names_successor = revocation is not None and revocation.key == (member.peer_id, new_id)
             if revocation is None or not names_successor or not await self._exclude(revocation):

@@ -144,9 +144,7 @@ async def take_ticket(
 
 
 def _plain_network_id(config: Config, store: Store, credentials: Credentials) -> str:
-    """Return the network's id for a peer with plain links: the stored id, or else '' if it will
-    join other peers, or a new id if it is the first. Raises CannotJoin.
-    """
+    """Return the id of a network with plain links, as `join_network` does. Raises CannotJoin."""
     if credentials.chain:
         raise CannotJoin(
             f"this data directory belongs to network {short(credentials.network)}, whose links are"
@@ -212,9 +210,9 @@ async def _enrol(ticket: Ticket, store: Store, credentials: Credentials, tcp: Tc
             if left_s <= 0:
                 reason = "the ticket has expired, and its maker is not online: ask for a new one"
                 raise CannotJoin(reason) from None
-            # A member, such as a relay, has answered that the issuer is absent. Extend the deadline
-            # to the ticket's expiry, so that this peer keeps trying even if that member is
-            # unreachable for a while.
+            # A member, such as a relay, has answered that the issuer is absent. Extend the
+            # deadline, so that this peer keeps trying even if that member is unreachable for a
+            # while.
             deadline = trio.current_time() + left_s
             warning = f"{error}. This peer keeps trying; ask the ticket's maker to start gossipd"
             wait_s = AWAY_RETRY_S

@@ -87,7 +87,7 @@ def due_at(certified: Certified) -> float:
 
 async def keep_certificate(node: Renewing) -> None:
     """Renew this peer's certificate in time, for ever."""
-    reported = ""  # the last failure that was reported; the same one is not reported again
+    reported = ""  # the last failure that was reported
     while True:
         certified = node.credentials.certified
         # A certificate that others would reject is renewed at once.

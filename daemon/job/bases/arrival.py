@@ -65,7 +65,7 @@ class Arrival:
         # When this machine and the Hub were last tried in vain.
         self._machine_at = -math.inf
         self._hub_at = -math.inf
-        self._hub_error = ""  # why the hub gave nothing
+        self._hub_error = ""
 
     @property
     def left_s(self) -> float | None:
@@ -180,9 +180,7 @@ class Arrival:
         return False
 
     async def _from_hub(self) -> bool:
-        """Download the base from the Hub, unless that has failed within the last HUB_RETRY_S.
-        Returns whether the base is here. Raises OSError if the disk is too full.
-        """
+        """Return whether the Hub has given the base. Raises OSError if the disk is too full."""
         if trio.current_time() < self._hub_at + HUB_RETRY_S:
             return False
         # Twice the size, because the files are copied out of the Hub client's cache.
@@ -229,7 +227,6 @@ class Arrival:
         return Message(f"{base} cannot be stored: {error}", f"let gossipd write to {self._folder}")
 
     def _no_source(self, local: LocalPeer, config: Config) -> Message:
-        """Return the message that says why each source has failed, and what to do."""
         answers = sorted(
             f"{local.name_of(peer)}: {why}" for peer, why in self.neighbours.answers.items()
         )

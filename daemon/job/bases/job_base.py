@@ -70,9 +70,6 @@ class JobBase:
 
     @property
     def _is_accepted(self) -> bool:
-        """Whether the job is neither refused nor waiting for approval, and is no closed study
-        without this peer.
-        """
         posted = self._board.posted
         if posted is None or self._local.is_outside:
             return False
@@ -81,9 +78,7 @@ class JobBase:
     # Fetching the base.
 
     def obstacle(self) -> Status | None:
-        """Return the job's status while its base is missing. Returns None if the base is here, or
-        the job has no base.
-        """
+        """Return the job's status while its base is missing, and otherwise None."""
         if (base := self.base) is None:
             return None
         arrival = self._directory.arrival(base)
@@ -130,7 +125,6 @@ class JobBase:
             self._local.touch()
 
     async def _fetch(self, arrival: Arrival) -> None:
-        """Try the sources again and again until the base is here, and report the result."""
         local = self._local
         began = trio.current_time()
         had_problem = False
@@ -146,7 +140,6 @@ class JobBase:
                     "base.ready", {**event_data, "source": arrival.source, "seconds": seconds}
                 )
                 return
-            # Report a problem when it begins, and not at each attempt.
             if arrival.problem and not had_problem:
                 local.report("base.missing", {**event_data, "reason": str(arrival.problem)})
             had_problem = bool(arrival.problem)

@@ -188,27 +188,25 @@ class AsyncExchange:
     async def _gather(self, trained: Trained) -> Gathered:
         """Collect the exchanges that have completed since the last round, with their weights."""
         number = trained.round
-        # Step 1: find the partners, and which of them still train. With `lead=math.inf`, a
-        # neighbour is a partner however many rounds it is ahead or behind.
         self._row, self._receivers = row_and_receivers(self._local.overlay.graph, number)
         linked = self._row.keys() & self._local.overlay.links.keys()
         own_state = self._local.train_state()
         view = self._local.view
         finished = view.finished(own_state, linked)
+        # With `lead=math.inf`, a neighbour is a partner however many rounds it is ahead or behind.
         active = view.partners(own_state, linked - {*finished}, lead=math.inf)
         # A neighbour that has done its rounds still reports an active state while it waits for the
         # merge. Count it as finished.
         training = [peer for peer in active if view.round_of(peer) < self._job.training.rounds]
         self._finished = (*finished, *(peer for peer in active if peer not in training))
         self._partners = (*training, *self._finished)
-        # Step 2: an idle peer's rounds take no time, so it waits here to keep pace with the others.
+        # An idle peer's rounds take no time, so it waits here to keep pace with the others.
         began = trio.current_time()
         self._round_s = trained.local_s
         self._lags.on_trained(trained, self._partners, self._finished)
         if self._lags.is_idle:
             await self._lags.keep_pace(trained)
             self._round_s += trio.current_time() - began
-        # Step 3: take the completed exchanges. Only the last round waits for the open exchanges.
         self._is_ending = number >= self._job.training.rounds
         completed = await self._edges.finish() if self._is_ending else self._edges.take_completed()
         received = {
@@ -243,9 +241,7 @@ class AsyncExchange:
         return self._lags.weigh(row, self._round_s)
 
     def _offer(self, number: int, outgoing: Outgoing) -> None:
-        """Publish this peer's new message after the mixing, and open exchanges with the neighbours
-        that are free.
-        """
+        """Publish this peer's new message, and open exchanges with the free neighbours."""
         self._outbox.put(number, outgoing)
         self._older_pairs.offer(self._outbox.newest(UNFORGED))
         for peer in self._local.overlay.links:
@@ -275,9 +271,7 @@ class AsyncExchange:
         self._edges.begin(mutual, one_way=one_way)
 
     def _accepts(self, peer: str) -> bool:
-        """Whether to accept a neighbour's request for an exchange. The neighbour must be in the
-        mixing graph, and train the same run.
-        """
+        """Whether to accept a neighbour's request for an exchange."""
         local = self._local
         graph = self._local.overlay.graph
         if self._is_ending or peer not in graph.topology.links(graph.me):
@@ -298,7 +292,6 @@ class AsyncExchange:
         return HALF if self._is_older(peer) else self._weight(peer)
 
     def _weight(self, peer: str) -> float:
-        """Return a neighbour's mixing weight."""
         # This is None unless the mixing graph itself prescribes the edge's weight.
         graph_weight = self._row.get(peer)
         sizes = self._local.sizes

@@ -86,8 +86,8 @@ class Copies:
         has_earlier = self._newest_round > 0 or self._is_from_start
         if has_earlier and round == self._newest_round + 1 and not is_whole:
             self._changes[round] = message
-        else:  # the message does not continue the series, so begin a new one
-            self.on_model_replaced()
+        else:
+            self.on_model_replaced()  # begins a new series
         self._newest_round = round
         self._copy = self._blob(message, round) if is_whole else None
         # Keep only as many changes as are together smaller than the whole copy.
@@ -126,9 +126,7 @@ class Copies:
         self._holders.discard(peer)
 
     async def take(self) -> Blob:
-        """Return the whole copy after the newest round, and get it from the learner if necessary.
-        Raises FetchFailed.
-        """
+        """Return the newest round's whole copy, if need be from the learner. Raises FetchFailed."""
         async with self._lock:
             if self._copy is None:
                 series = self._series

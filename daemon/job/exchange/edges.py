@@ -87,7 +87,7 @@ class Edge:
     peer_message: Buffer | None = None
     is_requested: bool = False  # whether the neighbour has requested `own_message`
     data_link: DataLink | None = None  # the connection that carried that request
-    # The agreed weight; None until the neighbour's `Have`. A one-way edge has it from the start.
+    # The agreed weight; None until the neighbour's `Have`, except on a one-way edge.
     weight: float | None = None
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
@@ -265,9 +265,7 @@ class Edges:
         return self.take_completed()
 
     def _has_stalled(self, edge: Edge) -> bool:
-        """Whether an exchange makes no progress: this peer's download has stalled, or it is
-        complete and the neighbour's `Have` is overdue.
-        """
+        """Whether this peer's download has stalled, or the neighbour's `Have` is overdue."""
         now = trio.current_time()
         if edge.peer_message is None:
             return now > edge.transfer.stalls_at()
@@ -294,7 +292,6 @@ class Edges:
         # this peer would ask itself.
         next_in_queue = self._queue[: max(1, self._at_once() - len(self._open))]
         is_next = peer in next_in_queue or peer not in self._queue
-        # Open an exchange if possible. Otherwise the request is served only if one is open already.
         if asks and not self.is_busy and self._is_free(peer) and is_next and self._accepts(peer):
             edge = self._open_with(peer)
             if edge is not None:
@@ -327,8 +324,7 @@ class Edges:
             if self.is_busy:
                 return
             if self._is_free(peer) and (edge := self._open_with(peer)):
-                # A one-way neighbour sends no `Have`, so its weight is set now, and its message is
-                # fetched from the normal stream. For all other neighbours the weight stays None.
+                # A one-way neighbour sends no `Have`, so its weight is set now.
                 edge.weight = one_way.get(peer)
                 await self._fetch(edge, STREAM if peer in one_way else ASK)
         self._queue = []  # all queued neighbours were busy
@@ -345,8 +341,6 @@ class Edges:
         return self._open[peer]
 
     async def _fetch(self, edge: Edge, stream: str) -> None:
-        """Fetch the neighbour's message, and confirm it."""
-
         def progress(received: int, size: int) -> None:
             edge.transfer.on_progress(received, size, trio.current_time())
 
@@ -374,7 +368,6 @@ class Edges:
         self._local.send(edge.peer, Have(self._run, offer.version, share=edge.proposed_weight))
 
     def _complete(self, edge: Edge) -> None:
-        """Complete an exchange, if the neighbour's message has arrived and the weight is known."""
         offer = edge.offer
         peer_message = edge.peer_message
         peer = edge.peer

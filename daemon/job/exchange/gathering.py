@@ -114,9 +114,9 @@ class Gathering:
     async def gather(
         self, number: int, partners: tuple[str, ...], local_s: float, pauses: Pauses | None = None
     ) -> dict[str, Received]:
-        """Return the messages of round `number` that arrive in time, by partner. Partners whose
-        messages are missing are told so. `local_s` is the duration of this round's local training.
-        If `pauses` is given, the round also waits for partners whose owners have paused them.
+        """Return the messages of round `number` that arrive in time, by partner. `local_s` is the
+        duration of this round's local training. If `pauses` is given, the round also waits for
+        partners whose owners have paused them.
         """
         try:
             await self._wait(number, partners, local_s, pauses)
@@ -133,9 +133,7 @@ class Gathering:
     async def _wait(
         self, number: int, partners: tuple[str, ...], local_s: float, pauses: Pauses | None
     ) -> None:
-        """Wait until all messages of round `number` are here, or no missing message is worth
-        waiting for.
-        """
+        """Wait until all messages of the round are here, or no missing one is worth waiting for."""
         began = trio.current_time()
         others_arrived_at = math.inf
         while True:

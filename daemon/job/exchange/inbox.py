@@ -236,9 +236,7 @@ class Inbox:
         return {peer for peer, incoming in self._from.items() if incoming.requests}
 
     def forget(self, peer: str) -> None:
-        """Delete a neighbour's messages and cancel their transfers, because it has left or
-        restarted.
-        """
+        """Delete the messages and transfers of a neighbour that has left or restarted."""
         if (incoming := self._from.pop(peer, None)) is not None:
             for version in list(incoming.requests):
                 incoming.cancel(version)
@@ -264,9 +262,7 @@ class Inbox:
         return arrived_bytes
 
     def _request(self, peer: str, version: int, stream: str) -> Request | None:
-        """Return the request for a message, and start a new request if necessary. Returns None if
-        that message has failed before.
-        """
+        """Return the request for a message, which may be new; None if the message has failed."""
         incoming = self._from[peer]
         if version in incoming.failed:
             return None

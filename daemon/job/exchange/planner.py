@@ -232,7 +232,6 @@ class Planner:
             return
         self.pauses.begin_turn()
         self._turn_began = trio.current_time()
-        # Step 1: decide whether this turn is planned, and open the links that it needs.
         has_plan = self._setup.has_plan()
         self._is_with_all = has_joint_model(self._job, len(self._local.overlay.graph.learners()))
         # A tiny message is never compressed, but a round still waits for its sender's slow line.
@@ -249,8 +248,8 @@ class Planner:
         shared_rate = MIN_RATE / max(1, len(self._local.overlay.links))
         waits_for_all = has_plan and self._all_speak(PLANS_SINCE)
         self._gathering.waits_for_all = WaitsForAll(shared_rate) if waits_for_all else None
-        # Step 2: without a plan, run a normal round. `Turn()` is one round without overlap; any
-        # other turn was agreed in the last exchange, and is still taken.
+        # `Turn()` is one round without overlap. Any other turn was agreed in the last exchange, and
+        # is taken even without a plan.
         turn = self.decision.next_turn
         if not is_planned and turn == Turn():
             self.turn = UNPLANNED
@@ -258,13 +257,13 @@ class Planner:
             self.begin_anew()
             return
 
-        # Step 3: begin the turn. A peer that was not in the last exchange adopts the others' turn.
+        # A peer that was not in the last exchange adopts the others' turn.
         if not self._mixed_with and self._is_with_all and self._workload.can_span:
             turn = self._turn_of_others(number) or turn
         self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
         self.exchange_round = number + self.turn.span - 1
-        # Step 4: measure the lines if a plan has to be chosen, and send the conditions. Releases
-        # before DAMPING_SINCE cannot plan with this one.
+        # Measure the lines if a plan has to be chosen. Releases before DAMPING_SINCE cannot plan
+        # with this one.
         if (
             not self._job.plan.is_fixed
             and self._all_speak(DAMPING_SINCE)
@@ -296,7 +295,6 @@ class Planner:
         """
         if not self.turn.is_planned:
             return message
-        # Step 1: decide from the conditions of this peer and its partners.
         began = trio.current_time()
         self._follows_plan = done.follows_plan
         self._times.on_steps(done, self.turn.span)
@@ -307,18 +305,15 @@ class Planner:
         decision = self._decide(await self._await_conditions())
         self.waited_s = trio.current_time() - began
 
-        # Step 2: prepare for that decision. A learner that cannot compress sends a whole message.
-        # An entrant that gets no joint state sits out, which means that it exchanges nothing.
         if decision.needs_kernels(is_with_all=self._is_with_all) and not await self._load_kernels():
-            decision = decision.as_plain_gossip()
+            decision = decision.as_plain_gossip()  # this peer sends a whole message
         me = self._local.overlay.my_id
         agreement = decision.agreement
         if agreement and me in agreement.entrants and not await self._enter(agreement):
-            decision = decision.sitting_out()
+            decision = decision.sitting_out()  # this peer exchanges nothing
         if agreement and decision.sits_out:  # stay in step with the holders
             await self._gathering.await_announcements(agreement.holders, self.exchange_round)
 
-        # Step 3: let the learner encode the message.
         is_last = self.exchange_round == self._last_round
         command = Encode(self.exchange_round, decision.form, decision.bits, is_last, sender=me)
         encoded, message = await self._setup.learner.call(command, Encoded)

@@ -253,31 +253,27 @@ class RoundExchange:
         round. The messages of faster neighbours are fetched while this peer trains."""
         await self.planner.begin(number)
         number += self.planner.turn.span - 1  # an exchange has the number of its turn's last round
-        # Step 1: add the completed background exchanges, and review which connections are slow.
         self._exchanged = await self.add_completed()
         self._slow.retry(number)
         self._background.judge_own_line(number)
-        # Step 2: forget the neighbours that are gone.
         view = self._local.view
         for peer in self._inbox.peers() - self._local.overlay.links.keys():
             if view.state(peer) is None:  # its link was lost and did not come back
                 self.on_lost(peer)
         # Delete the messages of rounds that were skipped.
         self._local.bytes_received += self._inbox.finish(number - 1)
-        # Step 3: fetch the messages that are announced already, and request the others ahead.
         for peer in self._local.overlay.links:
             if (note := view.announced(peer, number)) is not None:
                 self._pull(peer, note)
-        self._ask(number)
-        # Step 4: this round's message will displace that of round `oldest` in the outbox. Free that
-        # memory now, if all its receivers have completed that round.
+        self._ask(number)  # requests the other messages ahead
+        # This round's message will displace that of round `oldest` in the outbox, so free that
+        # memory now if no receiver needs it.
         oldest = number - self.lead - 1
         if all(view.round_of(peer) >= oldest for peer in self._receivers.of(oldest)):
             self._outbox.release(oldest)
-        # Step 5: update the epoch. It is 0 before the first round, which is no change.
         previous_epoch = self.epoch
         self.epoch = participants(self._local.overlay)
-        return previous_epoch not in (0, self.epoch)
+        return previous_epoch not in (0, self.epoch)  # it is 0 before the first round
 
     def on_model_replaced(self) -> None:
         """Discard the earlier messages and the open exchanges."""
@@ -296,9 +292,7 @@ class RoundExchange:
         self.planner.begin_anew()
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
-        """Offer this peer's message, and wait for the partners' messages. Then call `mix`, which
-        lets the learner average them into the model, and return its result.
-        """
+        """Exchange the round's messages, and let the learner average them (`mix`)."""
         number = trained.round
         planner = self.planner
         assert trained.message is not None
@@ -310,7 +304,6 @@ class RoundExchange:
             self._scaling = damping.announced(
                 trained.scaling, is_complete=is_complete(self._local, number)
             )
-        # Step 1: exchange the messages. A peer that is cut off exchanges nothing.
         if trained.is_cut_off:
             gathered = Gathered()
         else:
@@ -318,7 +311,6 @@ class RoundExchange:
             if self._lags.own(number):  # an idle peer must not run ahead of its neighbours
                 await keep_pace(self._local, trained, self.lead)
             gathered = await self._exchange(number, trained.local_s)
-        # Step 2: complete what the learner needs for the mixing, and record the transfers' rates.
         row = self._weigh(number, gathered.row, trained.message.message)
         scalings = {
             peer: _scaling_in(self._local.view.announced(peer, number)) for peer in row.weights
@@ -341,14 +333,12 @@ class RoundExchange:
                 planner.rates.add(
                     peer, len(message.vectors), transfer.duration_s(trio.current_time())
                 )
-        # Step 3: let the learner mix the messages into its model.
         averaged = await mix(gathered, counts=not trained.is_cut_off)
         self._messages.on_mixed(
             gathered.received, averaged.mixed.rejected, self._local.overlay.links
         )
         planner.on_mixed(averaged.mixed, trained, gathered.received)
-        # Step 4: free the received messages, unless the round will be repeated.
-        if averaged.counts:
+        if averaged.counts:  # a round that is repeated keeps the received messages
             self._local.bytes_received += self._inbox.finish(number)
         return averaged
 
@@ -397,14 +387,13 @@ class RoundExchange:
     async def _exchange(self, number: int, local_s: float) -> Gathered:
         """Announce this peer's message and gather the others'. `local_s` is the duration of the
         local training before."""
-        # Step 1: choose the partners, and announce the message.
         row, partners, receivers = self._find_partners(number)
-        # `local.sizes` may be replaced during the wait. Step 4 must use the sizes announced here.
+        # `local.sizes` may be replaced during the wait, and the weights must use the sizes that are
+        # announced here.
         sizes = self._local.sizes
         weighs_by_records = weighs_records(self._job)
         self._announce(number, receivers, sizes.around(partners, row) if weighs_by_records else 0.0)
         self._ask_early(number, partners)
-        # Step 2: wait for the partners' messages.
         began = trio.current_time()
         view = self._local.view
         early_s = view.early_s(partners, number, began)
@@ -414,9 +403,9 @@ class RoundExchange:
         await self._background.begin(partners)  # opens exchanges with the slow partners
         pauses = self.planner.pauses if self.planner.joint_partners else None
         received = await self._gathering.gather(number, partners, local_s, pauses)
-        # Step 3: confirm the messages. If this peer's line is slow, `keep_pace` may prolong the
-        # round, so that the run does not end before any background exchange is complete.
         self._send_receipts(number, received)
+        # If this peer's line is slow, `keep_pace` may prolong the round, so that the run does not
+        # end before any background exchange is complete.
         await self._background.keep_pace(began - local_s)
         # Measure this peer's line only if rounds could then go on without waiting for it. They
         # cannot along one-way edges, whose senders do not hear that a line is slow. Nor can they in
@@ -428,7 +417,6 @@ class RoundExchange:
         slow = tuple(
             peer for peer in partners if self._gathering.is_slow(peer) and peer not in received
         )
-        # Step 4: compute the mixing weights.
         notes = {peer: view.announced(peer, number) for peer in received}
         if weighs_by_records:
             around = {peer: note.around if note else 0.0 for peer, note in notes.items()}
@@ -452,7 +440,6 @@ class RoundExchange:
         )
 
     def _send_receipts(self, number: int, senders: Collection[str]) -> None:
-        """Confirm large messages of round `number`, so that their senders can free them."""
         if not self._job.gossip.sends_changes and self._configured.message_bytes >= RECEIPT_BYTES:
             for peer in senders:
                 if self._local.overlay.version_of(peer) >= RECEIPTS_SINCE:
@@ -582,7 +569,6 @@ class RoundExchange:
         self._receivers.add(number, mixing, kept=self.lead + 1)
 
     def _send_note(self, peer: str, note: Announce | Passed) -> None:
-        """Send a note, and keep it so that it can be repeated on a new link."""
         self._last_notes[peer][type(note)] = note
         self._local.send(peer, note)
 
