@@ -83,7 +83,8 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
                 if signals:
                     raise Interrupted
                 code = run_command(command, daemon.target.socket_path, flags, launcher)
-            # Only a daemon that this command has started (`is_new`) ends with it.
+            # Only a daemon that this command has started (`is_new`) ends with it, so only then must
+            # the command wait for the other peers.
             if code == 0 and not signals:
                 has_no_training = _end_totals(daemon, signals, display, waits=running.is_new)
                 if running.is_new and not has_no_training:

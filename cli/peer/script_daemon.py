@@ -94,7 +94,8 @@ def _await_daemon_or_folder(
             if info is None:
                 stack.enter_context(lifeline.as_launcher(data_dir))
                 return data_dir
-            if not (info.get("stopping") or lifeline.has_orphan(data_dir)):  # its launcher died
+            # An orphan is a daemon whose launcher was killed.
+            if not (info.get("stopping") or lifeline.has_orphan(data_dir)):
                 return daemon
         except BlockingIOError:
             pass  # another launcher or its daemon still holds the directory

@@ -129,6 +129,7 @@ def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
 def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     """Return a problem that matters more than the state of training."""
     progress = job.local.progress
+    # With these, this peer cannot work at all.
     if urgent := exclusion(node) or duplicate(node) or failing_learner(progress):
         return urgent.message
     serious = [

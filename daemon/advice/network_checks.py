@@ -171,6 +171,7 @@ def _check_relays(node: Node) -> Iterator[Finding]:
         name_by_id = {names.shortest_id(entry.peer_id): entry.name for entry in member_entries}
         listed = ", ".join(f"{name} ({peer})" for peer, name in name_by_id.items())
         failures = node.overlay.dial_failures()
+        # Other causes than a machine that is off have their own finding.
         if all(failures[peer].may_be_off for peer in absent if peer in failures):
             message = Message(f"no answer from {listed}", "ask its operator to start it")
         else:
