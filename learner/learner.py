@@ -59,13 +59,13 @@ class Learner:
 
     def __init__(self) -> None:
         self._session: Session | None = None
-        self._training: Training | None = None
-        self._study: Study | None = None
+        self._training: Training | None = None  # the study's access to the table and the session
+        self._study: Study | None = None  # loaded at the first study command
         self.pool = Pool()
         """The shared memory for this peer's messages."""
         self._is_paused = False
         self.pause: Pause | None = None
-        """The worker's function that runs during a pause. It may call `answer`."""
+        """The worker sets this function, which runs during a pause and may call `answer`."""
 
     @property
     def idle_sources(self) -> dict[Any, Callable[[], None]]:
@@ -88,6 +88,7 @@ class Learner:
         if self._is_paused and not isinstance(command, messages.LOOKS):
             raise LearnerError("job", f"{name} came in the middle of a round")
         if isinstance(command, messages.Configure):
+            # A learner is kept for all runs of a script, such as its folds.
             if self._session is not None and self._session.trains_script:
                 self._drop_session()
             self._session = Session(command, self._pause, self.pool)
@@ -103,6 +104,7 @@ class Learner:
             raise LearnerError("job", f"{name} is not a command")
         if self._session is None:
             raise LearnerError("job", f"{name} came before Configure")
+        # With secure aggregation, `serving` hides this peer's unmasked update from the command.
         with self._session.serving(command):
             return COMMANDS[type(command)](self._session, command, payload)
 

@@ -27,12 +27,12 @@ MAX_MEMBERS = 16
 # An update repeats if a round draws this fraction of a member's records, because sampling without
 # replacement leaves only (1 − fraction) of the variance of independent draws. The value is a guess.
 MAX_DRAWN_FRACTION = 0.8
-WIRES = ("fp32", "bf16", "auto")
+WIRES = ("fp32", "bf16", "auto")  # the values of `gossip.wire` that a secure sum supports
 KEY = "privacy.secure_aggregation"
 
 
 def with_defaults(table: dict[str, Any]) -> dict[str, Any]:
-    """The table of a job, with the graph that a masked sum needs unless it names one."""
+    """Give a secure job's parsed TOML the complete graph, unless it names a topology."""
     privacy = table.get("privacy")
     gossip = table.get("gossip", {})
     is_secure = isinstance(privacy, dict) and privacy.get("secure_aggregation") is True
@@ -103,7 +103,7 @@ def whole_rounds(job: Job, members: int) -> str:
     """Name the setting that makes each round use all of a member's records without noise, so that
     its updates repeat. Return '' if the job shows no such setting."""
     training = job.training
-    # With differential privacy there is noise. Of a script, the job does not show the records.
+    # A private job adds noise, and a script chooses its batches itself.
     if job.privacy.active or job.trains_script:
         return ""
     if training.local_epochs:
@@ -117,8 +117,10 @@ def whole_rounds(job: Job, members: int) -> str:
 
 
 def for_members(job: Job, members: int) -> Job:
-    """Set the job's smallest group for a network of `members` members, unless the job names it. It
-    is a majority of the members, or all of them if each round uses all records (`whole_rounds`).
+    """Set the job's smallest group for a network of `members` members, unless the job names it.
+
+    It is a majority of the members. If updates repeat, it is all members, so that no two sums can
+    differ by one member.
     """
     if not job.privacy.secure_aggregation or job.training.min_peers > 1:
         return job
@@ -137,6 +139,7 @@ def check_members(job: Job, members: int, source: str) -> list[Problem]:
         message = f"is for at most {MAX_MEMBERS} members, and {members} would train this job"
         hint = 'leave it out; privacy.mechanism = "records" protects any number'
         return [Problem(source, KEY, message, hint)]
+    # `peers_needed` is the smallest group.
     if job.peers_needed < members and (key := whole_rounds(job, members)):
         message = (
             f"with {key}, each round covers all records of a site, so the sums with and without a"

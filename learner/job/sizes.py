@@ -32,24 +32,24 @@ MAX_MEDIANS = 4
 
 
 def weighs_records(job: Job) -> bool:
-    """Whether the mixing weights follow the peers' numbers of records. A push-sum algorithm (the
-    trait `pushes`) keeps its weights, and puts these numbers into its masses instead.
+    """Whether the mixing weights follow the peers' sizes. They do not in a push-sum algorithm (the
+    trait `pushes`), which uses the sizes as its initial masses instead.
     """
     return job.algorithm.weighting == "samples" and not job.traits.pushes
 
 
 def are_announced(job: Job) -> bool:
-    """Whether each peer tells all members how many training records it has. That also tells how
-    many peers train."""
+    """Whether each peer tells all members its size, which also shows how many peers train. In a
+    private job no peer does, because no noise protects that number."""
     optimizer = job.optimizer
-    # These three settings depend on the number of all records or of all peers.
+    # For these three settings, the built-in trainer needs the number of all records or all peers.
     is_needed = bool(optimizer.penalty or job.training.passes) or optimizer.scaling != "none"
     follows_total = is_needed and not job.trains_script
     return (weighs_records(job) or follows_total) and not job.privacy.active
 
 
 def are_recorded_exactly(job: Job) -> bool:
-    """Whether a peer's statement about a run has exact numbers of records, and not rounded ones."""
+    """Whether a peer's statement about a run has its exact size, and not one rounded by `about`."""
     return weighs_records(job) or bool(job.study.sites)
 
 
@@ -67,9 +67,10 @@ def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
     """Return the size that counts for each peer, from the sizes that the peers claim.
 
     With a robust rule against b Byzantine peers, the b largest claims are cut to the next largest
-    claim, so such a peer counts no more than an honest one. With scaffold, a script that passes no
-    `samples` claims 1; it counts as the median of the other peers.
+    claim, so such a peer counts no more than an honest one.
     """
+    # A script that does not tell gossipd its size claims 1, which would give it almost no weight.
+    # So it counts as the median of the other peers. (Scaffold never has a robust rule.)
     if job.trains_script and job.algorithm.name == SCAFFOLD:
         known = [claim for claim in claims.values() if claim > 1] or [1]
         return {peer: claim if claim > 1 else median_low(known) for peer, claim in claims.items()}

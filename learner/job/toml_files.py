@@ -80,6 +80,7 @@ def read_text(path: Path) -> str:
 
 def parse_toml(text: str, *, source: str) -> dict[str, Any]:
     """The table in a text. Raises SchemaError."""
+    # Text that was copied from a mail or a web page may have no-break spaces (\xa0).
     text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\xa0", " ")
     text = FENCE.sub("", text)
     if excess := _excess(text):
@@ -103,8 +104,8 @@ def parse_toml(text: str, *, source: str) -> dict[str, Any]:
 
 def _excess(text: str) -> tuple[str, str] | None:
     """If a text exceeds a limit, return the message and the remedy; otherwise None."""
-    # Replace each string and comment by "_", so that only the syntax is counted. Each value has an
-    # equals sign or a comma.
+    # Replace each string and comment by "_", so that only the syntax is counted. `count` bounds the
+    # work, and allows a quoted key for each value. Each value has an equals sign or a comma.
     bare, replaced_count = QUOTED.subn("_", text, count=2 * MAX_VALUES)
     if replaced_count == 2 * MAX_VALUES or sum(map(bare.count, "=,")) > MAX_VALUES:
         return f"has more than {MAX_VALUES:,} values, which is the limit", CHECK_FILE

@@ -21,18 +21,18 @@ T = TypeVar("T")
 Floats = NDArray[numpy.float32]
 Halves = NDArray[numpy.uint16]  # the bits of bfloat16, which NumPy lacks
 Bytes = NDArray[numpy.uint8]
-Levels = NDArray[numpy.int8]
+Levels = NDArray[numpy.int8]  # quantized values
 
-# Both are part of the protocol.
+# Both are part of the protocol, because a compressed message is encoded by blocks and chunks.
 BLOCK_VALUES = 1 << 17
 CHUNK_VALUES = 1 << 20
-ZEROS = numpy.zeros(BLOCK_VALUES, numpy.float32)
+ZEROS = numpy.zeros(BLOCK_VALUES, numpy.float32)  # stands in for a block of an absent vector
 ZEROS.flags.writeable = False
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Where a block is."""
+    """A block's position in the vector."""
 
     index: int  # among all blocks
     tensor: int  # the index of its tensor
@@ -45,7 +45,7 @@ class Block:
 
 
 class Blocks:
-    """The blocks of a vector whose tensors have these sizes, none of them zero."""
+    """The blocks of a flat vector. `sizes` has each tensor's number of values, at least 1."""
 
     def __init__(self, sizes: Sequence[int]) -> None:
         self.sizes = numpy.array(sizes)
@@ -73,7 +73,8 @@ class Blocks:
         return operation.reduceat(numpy.array(results, numpy.float64), self._firsts)
 
     def array(self, row: Tensor) -> NDArray[Any]:
-        """View the whole vector, [1, w], as an array [w]. Raises LearnerError for another shape."""
+        """View the whole vector, [1, w], as an array [w]. Raises LearnerError for another shape,
+        which a checkpoint of another model may have."""
         if row.shape != (1, self.sizes.sum()):
             raise LearnerError("checkpoint", ANOTHER_MODEL)
         return _as_array(row)
@@ -94,8 +95,8 @@ class Blocks:
     def sample(self, count: int, size: int) -> list[Block]:
         """Sample up to count × size values, or all of a shorter vector.
 
-        `count` points are spread evenly over the vector. A block that has k of them is shortened to
-        its first k × size values, and the other blocks are left out.
+        `count` points are spread evenly over the vector. The result has the blocks that these
+        points hit. A block with k hits is shortened to its first k × size values.
         """
         if (values := self.sizes.sum()) <= count * size:
             return self._blocks

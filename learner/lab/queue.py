@@ -38,8 +38,9 @@ def completed(
     """Yield (index in `tasks`, result) for each task as it ends.
 
     The tasks run in `workers` processes (default: one per core). With one worker or one task they
-    run in this process, and only then do they get `on_round` as an argument. A task that raises
-    LearnerError does not stop the others. The error of the first such task is raised at the end.
+    run in this process. Only then do they get the progress callback `on_round`, which another
+    process could not call. A task that raises LearnerError does not stop the others. The error of
+    the first such task is raised at the end.
     """
     count = workers or usable_cores()
     if engine == "ray" and tasks:
@@ -86,7 +87,7 @@ def _in_processes(tasks: Sequence[partial[T]], workers: int) -> Ended[T]:
 
 
 def _begin_worker() -> None:
-    escape_output()
+    escape_output()  # so that printed data cannot control the terminal
     parent = multiprocessing.parent_process()
     assert parent is not None
 
@@ -108,6 +109,7 @@ def _on_ray(tasks: Sequence[partial[T]]) -> Ended[T]:
         ignore_reinit_error=True,
         log_to_driver=False,
         include_dashboard=False,
+        # Without this hook, a user's `learner.py` could hide our package in Ray's workers.
         runtime_env={"worker_process_setup_hook": "gossipd.launch.prefer_own_packages"},
     )
     compute: Any = ray.remote(_result_or_error)

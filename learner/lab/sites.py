@@ -6,8 +6,8 @@ Rules kept here:
 - a peer's records count from its first round to the end of the run, also after it has left;
 - if the job has a robust rule, liars claim the largest possible size. Without such a rule they
   announce the true one, because otherwise they could take all the weight;
-- time is simulated. One step of a peer takes the seconds that `conditions.work` gives for it. An
-  exchange takes no time, and a round lasts as long as the steps of its slowest peer;
+- time is simulated. A round lasts as long as the steps of its slowest peer, and an exchange takes
+  no time except on a slow line;
 - all peers learn a new pace at the same moment. Liars announce their true pace.
 """
 
@@ -29,7 +29,7 @@ from learner.training.local_training import FollowsSites, LocalTraining
 
 
 class Sites:
-    """The numbers of records of all peers that have taken part so far."""
+    """The sizes of all peers that have taken part so far, also outside a study."""
 
     def __init__(
         self,
@@ -43,8 +43,9 @@ class Sites:
         # The size that each peer announces when it joins.
         self._claims = [sizes.announced(job, len(part)) for part in parts]
         self._announced: dict[int, int] = {}  # the claims of the peers that have joined
-        self._added_liars_claims: dict[int, int] = {}  # with negative keys
-        self._counted: dict[int, int] = {}  # the sizes as they count, after any limit on claims
+        # There are `liars.each` added liars, with the numbers −1, −2, …
+        self._added_liars_claims: dict[int, int] = {}
+        self._counted: dict[int, int] = {}  # the claims, after a robust rule has capped them
         if liars.active and job.robust.active:
             self._added_liars_claims = dict.fromkeys(range(-liars.each, 0), sizes.MAX_RECORDS)
             for peer in liars.peers:
@@ -79,9 +80,9 @@ class Paces:
     ) -> None:
         """Give each peer a simulated clock, if the job has rounds by the clock.
 
-        If `work` is empty, no time passes, and all peers take `training.local_steps` steps. With
-        `work` and `training.round_s`, there is one peer batch for each peer. With `alone`, each
-        peer knows only its own pace.
+        `work` has each peer's seconds per step. If it is empty, no time passes, and all peers take
+        `training.local_steps` steps. Rounds by the clock need one peer batch for each peer. `alone`
+        is for baselines without exchanges, in which each peer knows only its own pace.
         """
         self._job = job
         self._batches = peer_batches

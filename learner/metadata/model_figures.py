@@ -29,11 +29,11 @@ BEST = "best"
 EXPORTED = "gossipd.inputs"  # the key of an exported file's metadata, as `gossipd.load` reads it
 TOO_GOOD = "it was chosen on the records that report it, so its figures are too good"
 
-# A model's metrics, with these keys:
+# A model's figures with their context, under these keys:
 # - "round": the rounds that the model has completed;
-# - "figures": its metrics, by name;
-# - "constant": the constant answer's metrics, by name;
-# - "main": the name of the most important metric, and "title": its title;
+# - "figures": the model's figures, by name, such as "auroc";
+# - "constant": the constant answer's figures, by name;
+# - "main": the name of the most important figure, and "title": that name for people;
 # - "records", "groups": how many records, and groups of records, were measured; 0 if unknown;
 # - "chosen_on": see above;
 # - "event": the positive class, and "unit": the unit of the predicted column;
@@ -42,8 +42,9 @@ Figures = dict[str, Any]
 
 
 def model_figures(round: int, figures: Mapping[str, float | None], **more: Any) -> Figures:
-    """Build `Figures` with all keys. `more` has further keys; the rest get empty values."""
+    """Build `Figures` with all keys. `more` sets some of them; the rest get empty values."""
     known = {name: value for name, value in figures.items() if value is not None}
+    # The main figure is the first known one of: the caller's choice, accuracy, loss, any other.
     main = next((name for name in (more.pop("main", ""), "accuracy", "loss") if name in known), "")
     result = {
         "round": round,
@@ -71,7 +72,7 @@ def _text(model: Figures) -> str:
     for name in dict.fromkeys(name for name in (model["main"], "accuracy") if name in figures):
         phrase = f"{title_of(name, model['event'])} {shown(name, figures[name], unit)}"
         if name in constant:
-            label = "" if phrases else "constant answer "  # only the first metric has the label
+            label = "" if phrases else "constant answer "  # only the first figure has the label
             phrase += f" ({label}{shown(name, constant[name], unit)})"
         phrases.append(phrase)
     records = f"{model['records'] or 'the'} held-out record"
@@ -94,7 +95,7 @@ def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> ExportNote
     try:
         if path.is_file():
             metadata = {**json.loads(read_metadata(path)[EXPORTED])}
-        else:  # a pipe cannot be read again
+        else:  # a pipe cannot be read again, so infer what was written
             metadata = {"which": LAST if not_chosen else wanted, "chosen_on": ""}
     except (OSError, ValueError, KeyError, TypeError):  # a file of the first release
         metadata = {}
@@ -107,7 +108,7 @@ def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> ExportNote
         notes.append(f"this is the last model: {reason}")
     elif chosen_on == SAME:
         notes.append(TOO_GOOD)
-    if withheld := metadata.get("withheld"):
+    if withheld := metadata.get("withheld"):  # SETTING names the threshold for small cells
         names = ", ".join(title_of(str(name)) for name in withheld)
         notes.append(f"the file leaves out figures of fewer records than {SETTING}: {names}")
     about: ExportNotes = {"which": which}

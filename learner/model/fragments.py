@@ -4,7 +4,7 @@ Rules kept here, for F fragments:
 - round r exchanges fragment number (r − 1) mod F, so every value is exchanged once in F rounds;
 - a fragment is one range of the trained weights and one range of the buffers. So each message ends
   with the same number of buffers, which are sent without rounding (`learner.exchange.wire_format`);
-- all fragments have the same size, so the last ones may overlap. For example, 10 values in 3
+- all fragments are equally long, so the last ones may overlap. For example, 10 values in 3
   fragments are 0–3, 4–7 and 6–9;
 - fixed weights are in no fragment, because all peers have the same values;
 - personal layers are in no fragment either. A model with personal layers has only one fragment.
@@ -27,30 +27,31 @@ class Fragments:
     """How a model's vector is cut into fragments."""
 
     count: int  # the number of fragments, F
-    trained: int  # the number of trained weights
+    trained: int  # the number of weights that are cut into fragments
     buffers: int  # the number of buffer values
-    fixed: int = 0  # the number of frozen weights that are never sent
+    fixed: int = 0  # the number of fixed weights that are left out
     personal: Ranges = ()  # where the personal layers are in the vector
 
     @classmethod
     def of(cls, layout: Layout, count: int, *, but_fixed: bool = False) -> Fragments:
-        """Cut a model with this layout into `count` fragments. If `but_fixed` is true, leave out
-        its frozen weights.
+        """Cut a model into `count` fragments. Its fixed weights are left out only if `but_fixed`
+        is true, because some algorithms need whole models.
         """
         fixed = layout.fixed if but_fixed else 0
+        # `layout.trained` counts all weights, including the fixed ones.
         buffers = layout.dimension - layout.trained
         return cls(count, layout.trained - fixed, buffers, fixed, layout.personal)
 
     @property
     def exact(self) -> int:
-        """The number of buffer values in a fragment."""
+        """The number of values in a fragment that are sent without rounding: its buffers."""
         if self.personal:
             return _length(self._without_personal(self.trained + self.fixed, self.buffers))
         return -(-self.buffers // self.count)
 
     @property
     def values(self) -> int:
-        """The size of a fragment."""
+        """The number of values in a fragment: weights and buffers."""
         if self.personal:
             return _length(self.ranges(1))
         return -(-self.trained // self.count) + self.exact

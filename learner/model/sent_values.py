@@ -31,15 +31,18 @@ class SentValues:
     ranges: Ranges  # where the sent values are in the whole message
     size: int  # the length of the whole message
     fields: tuple[tuple[Field, int], ...]  # each field that is sent, with its number of values
-    lead: int  # the first `lead` sent values all belong to the message's first vector
+    # How many sent values, from the start, belong to the first vector, which is usually the model.
+    # The consensus distance is measured on these.
+    lead: int
 
     @classmethod
     def of(cls, fragments: Fragments, round: int, fields: Sequence[Field]) -> SentValues:
-        """Select a round's fragment of each vector, in the order weights, buffers, scalars.
+        """Select a round's fragment of each vector, for a job that rounds values or omits some.
 
-        For a model and a tracker, that is: the model's weights, the tracker's weights, the model's
-        buffers, the tracker's buffers, and then the scalars.
+        For a model and a tracker, the order is: the model's weights, the tracker's weights, the
+        model's buffers, the tracker's buffers, and then the scalars.
         """
+        # Among an algorithm's fields, the EXACT ones are the scalars.
         vectors = [field for field in fields if field.kind is not Kind.EXACT]
         scalars = fields[len(vectors) :]
         length = fragments.trained + fragments.fixed + fragments.buffers
@@ -64,7 +67,7 @@ class SentValues:
 
     @classmethod
     def whole(cls, fragments: Fragments, fields: Sequence[Field]) -> SentValues:
-        """Select all values, in the message's own order."""
+        """Select all values in the message's own order, for a job that sends them in float32."""
         weights = fragments.trained + fragments.fixed
         sized = []
         for field in fields:
@@ -76,8 +79,8 @@ class SentValues:
 
     @classmethod
     def packed(cls, fragments: Fragments, fields: Sequence[Field]) -> SentValues:
-        """Describe a message that already has only the values to send. Only its first vector, the
-        model, has buffers.
+        """Describe a message that already has only the values to send, as that of `scaffold`. Only
+        its first vector, the model, has buffers.
         """
         weights = fragments.values - fragments.exact
         sized = [(field, 1 if field.kind is Kind.EXACT else weights) for field in fields]
@@ -105,7 +108,7 @@ class SentValues:
     @property
     def not_additive(self) -> Ranges:
         """The sent values that must be averaged as they were sent, such as gradients or buffers.
-        For the others, a difference of two messages can be added later.
+        The others (`Kind.STATE`) last from round to round, so their changes can be added later.
         """
         return _joined([span for field, span in self.spans() if field.kind is not Kind.STATE])
 
@@ -113,9 +116,7 @@ class SentValues:
 
     @property
     def int8_count(self) -> int:
-        """The number of values at the end of a message that are always sent with few bits: the mean
-        gradient of `scaffold`.
-        """
+        """How many values are always sent as int8: scaffold's mean gradient, at the end."""
         return sum(count for field, count in self.fields if field == MEAN_GRADIENT)
 
     @property

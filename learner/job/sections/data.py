@@ -9,6 +9,7 @@ from gossipd import tasks
 from gossipd.inputs import preparation as preparations
 from learner.schema import setting
 
+# For the help text of `target`: each task, with what it predicts.
 _PREDICTED = [f"{name} ({task.predicts})" for name, task in tasks.TASKS.items()]
 AUGMENTATIONS = ("flip", "crop", "shift", "brightness")
 

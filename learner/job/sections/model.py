@@ -8,7 +8,7 @@ from typing import Any
 from learner.job.sections.study import why_no_sites
 from learner.schema import Problem, setting
 
-NETWORKS = ("linear", "mlp", "table", "cnn", "convnet")
+NETWORKS = ("linear", "mlp", "table", "cnn", "convnet")  # the built-in ones
 MODELS = (*NETWORKS, "values", "script")
 # The versions of `model.freezing`.
 AS_RELEASED = 1  # as in gossipd 0.1: the head is the layer that was assigned last
@@ -110,7 +110,8 @@ class Model:
         return bool(self.base) and self.trained != "head"
 
     def random_body(self, evidence: str = "") -> str:
-        """Return the error text for a model whose frozen weights are random."""
+        """Return the error text for a model whose frozen weights are random. `evidence` is an
+        optional remark, such as " (fc.weight changes with the seed)"."""
         return (
             f'model.trained = "{self.trained}" leaves the body of {self.name} frozen, but its'
             f" weights are random, not pretrained{evidence}. Name a pretrained model in model.base,"
@@ -122,7 +123,7 @@ class Model:
 def check_intercepts(
     model: Model, source: str, *, is_private: bool, is_robust: bool
 ) -> list[Problem]:
-    """Why the job cannot have its `site_intercepts`."""
+    """Check `model.site_intercepts`, in a job that may be private or have a robust rule."""
     key = "model.site_intercepts"
     if not model.site_intercepts:
         return []

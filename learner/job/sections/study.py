@@ -8,7 +8,8 @@ from dataclasses import dataclass
 
 from learner.schema import Problem, setting, suggestion
 
-STUDIES_SINCE = 19  # the protocol version
+# The protocol versions that added studies, and closed studies.
+STUDIES_SINCE = 19
 CLOSED_SINCE = 20
 MAX_SITES = 64
 MAX_SITE_NAME = 64  # characters of an organization's name in a certificate (RFC 5280)
@@ -64,7 +65,8 @@ class Study:
         return self.sites if self.closed else ()
 
     def recipients_beyond(self, before: Sequence[str]) -> str:
-        """Name the recipients that are new since an earlier job's, `before`; '' if none are."""
+        """Return a text that names who gets this job's results, but was not among an earlier job's
+        `recipients` (`before`). It is '' if there is no new recipient."""
         if not before:  # the earlier job was open to all members
             return ""
         if not self.closed:
@@ -78,11 +80,12 @@ def site_name(text: str) -> str:
 
 
 def why_no_sites(names: Sequence[str]) -> str:
-    """Why these cannot be the names of different sites, or ''."""
+    """Return why these names are not a valid roster; '' if they are."""
     if len(names) > MAX_SITES:
         return f"a roster has at most {MAX_SITES} sites, not {len(names)}"
     seen: set[str] = set()
     for name in names:
+        # Commas separate the names in lists of sites.
         if not 0 < len(name) <= MAX_SITE_NAME or not name.isprintable() or "," in name:
             return (
                 f"{name!r:.80} is no name of a site: take 1 to {MAX_SITE_NAME} printable characters"
