@@ -47,10 +47,13 @@ def as_parts(payload: Sequence[Payload]) -> list[memoryview]:
 def pack(
     message: Message, parts: Sequence[memoryview], loans: Loans, receiver: int = THIS_PROCESS
 ) -> tuple[bytes, list[int]]:
-    """Make a frame for the process `receiver`, and its descriptors, which the caller closes. Raises
-    OSError without enough memory, ConnectionError if the receiver has ended."""
+    """Return a frame for the process with the id `receiver`, and the descriptors to send with it.
+
+    `loans` tracks the segments that this end has lent or borrowed. The caller closes the
+    descriptors. Raises OSError without enough memory, ConnectionError if the receiver has ended.
+    """
     header = encode(message)
-    notes, in_frame, descriptors = loans.send(parts)
+    notes, in_frame, descriptors = loans.send(parts)  # `in_frame` has the small parts
     if descriptors:
         try:
             handles = channels.give_handles(descriptors, receiver or os.getpid())
@@ -142,7 +145,9 @@ class Channel:
     def next_is(self, kind: type[Message]) -> bool:
         """Peek at the next frame, and return whether it is of this kind and has no payload."""
         name = msgpack.packb(kind.__name__)
-        at = PREFIX.size + 1  # the kind follows the first byte of the msgpack array
+        # Without a payload, the header follows the prefix. It is a msgpack array: one byte for its
+        # length, and then the kind's name.
+        at = PREFIX.size + 1
         try:
             return bool(self._socket.recv(at + len(name), socket.MSG_PEEK)[at:] == name)
         except ConnectionError:

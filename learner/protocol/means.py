@@ -38,18 +38,18 @@ MAX_INTEGER = 2**53  # float64 has all integers up to this one
 # each type, these are the bits of that byte which are set in every NaN and infinity.
 EXPONENT_BITS = {"F64": 0x7F, "F32": 0x7F, "BF16": 0x7F, "F16": 0x7C}
 
-# The layout of the values, as *runs* of one type: (type, number of items).
+# The types of the values, as in run-length encoding: `runs` of (type, number of items).
 # (("F32", 3), ("I64", 1)) means three floats and then one integer.
 DtypeCounts = tuple[tuple[str, int], ...]
 
 
 def values_bytes(runs: DtypeCounts) -> int:
-    """Return the size of the values, without their padding."""
+    """Return the bytes of the values, without their padding."""
     return sum(ITEM_BYTES[dtype] * count for dtype, count in runs)
 
 
 def slice_bytes(runs: DtypeCounts, members: int, *, is_masked: bool) -> int:
-    """Return the size of each share and each slice. A masked number has 32 bits."""
+    """Return the bytes of each share and each slice. A masked number has four bytes."""
     if is_masked:
         return sums.slice_bytes(4 * sum(count for _, count in runs), members)
     # Divide by the number of members, and round up to a multiple of 8 bytes.
@@ -58,7 +58,8 @@ def slice_bytes(runs: DtypeCounts, members: int, *, is_masked: bool) -> int:
 
 @dataclass(frozen=True, slots=True)
 class CheckValues:
-    """Check the values in the payload. The reply's `invalid` is the offset of a bad number."""
+    """Check that the payload's floats are finite, and that no integer exceeds ±MAX_INTEGER. The
+    reply's `invalid` is the offset of a bad number."""
 
     runs: DtypeCounts
     is_masked: bool
@@ -133,6 +134,7 @@ def passes_plainly(command: MeanCommand, payload: Sequence[Payload]) -> bool:
         start += width * count
         if dtype in EXPONENT_BITS:
             last_bytes = run[width - 1 :: width]
+            # The last bytes that a NaN or an infinity can have, without the sign.
             suspects = range(EXPONENT_BITS[dtype], 0x80)
             if any(byte in last_bytes or byte | 0x80 in last_bytes for byte in suspects):
                 return False

@@ -1,16 +1,16 @@
 """The commands of secure aggregation, and their replies. `learner.sums.masked_sum` has the theory.
 
-The joint model is the result of the last sum, and is equal at all members. An update never leaves
-the learner unmasked, so LocalDone has no payload. A round has these commands: RunLocal, OfferSum,
-Mask, AddShares, OpenSum, and a Mix with `counts=True`.
+A round begins with RunLocal, which takes its steps. Then come OfferSum, Mask, AddShares and
+OpenSum. A final Mix with `counts=True` makes the sum the joint model.
 
 Rules kept here:
-- a Mix with `counts=False` may follow at any point after RunLocal. It discards the update
-  and returns to the joint model; the next RunLocal trains on new batches. Mix has no payload;
+- an update never leaves the learner unmasked. So RunLocal's reply has no payload, and snapshots,
+  exports and checkpoints have the joint model, also in the middle of a round;
+- a Mix has no payload. With `counts=False`, it may come at any point after RunLocal. It discards
+  the update, and the next RunLocal trains the joint model on new batches;
 - bad data from other members never cause the reply Failed. The reply has a `problem` instead, a
   sentence for the owner. After a problem, only the discarding Mix is allowed;
-- Snapshot, Export and SaveCheckpoint give the joint model, also in the middle of a round. Meet,
-  OfferMerge, Merge, RunAhead and Import fail, and Judge has nothing to compare.
+- commands for other exchanges fail, as does Import. Judge has no neighbour's model to compare.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ CHECK_BYTES = 32
 
 
 def slice_bytes(message_bytes: int, members: int) -> int:
-    """The size of each share and each slice, from `Configured.message_bytes`."""
+    """Return the bytes of each share and each slice of a message: a multiple of 4."""
     return 4 * -(-message_bytes // (4 * members)) + CHECK_BYTES
 
 
@@ -54,7 +54,7 @@ class JointDescribed:
     """The reply to DescribeJoint."""
 
     round: int  # the number of completed rounds
-    digest: str  # the SHA-256 of the exchanged values, 64 hex digits
+    digest: str  # SHA-256 of the model's exchanged values, 64 hex digits
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +73,8 @@ class SumOffered:
     key: bytes  # a public key, for this update only
     exponents: tuple[int, ...]  # see Term
     digest: str  # of the joint model
-    # Whether the update comes from steps on this peer's records. A resting peer or an ended script
-    # has an empty update, which does not help to hide the other members' updates.
+    # Whether the update counts towards the smallest group. An empty one does not, because it hides
+    # no other update. It is empty if this peer rests or its script has ended.
     counts: bool
     # For the owner: why training the round again would give about the same update. Else ''.
     repeats: str = ""
@@ -86,8 +86,8 @@ class SumOffered:
 class Mask:
     """Mask the update. Answered by Masked.
 
-    The masks cancel only if all members have the same joint model, and pass the same fields, with
-    `group` in the same order. The private key is deleted, also if there is a problem.
+    The masks cancel only if all members have the same joint model, `round`, `run` and `group`, in
+    the same order. The update's private key is deleted, also if there is a problem.
     """
 
     round: int
@@ -106,7 +106,7 @@ class Masked:
     and including this peer. There is no payload if there is a problem.
     """
 
-    # Set if a term is invalid, or if nearly the same update was already in a sum with other
+    # Set if a `Term` is invalid, or if nearly the same update was already in a sum with other
     # members.
     problem: str = ""
 
@@ -138,9 +138,7 @@ class OpenSum:
 
 @dataclass(frozen=True, slots=True)
 class SumOpened:
-    """The reply to OpenSum. If there is no problem, a Mix with `counts=True` makes the sum the next
-    joint model.
-    """
+    """The reply to OpenSum."""
 
     problem: str = ""
 

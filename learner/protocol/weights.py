@@ -19,7 +19,7 @@ class Bootstrap:
     """
 
     round: int  # the number of completed rounds, after which this peer continues
-    weights: tuple[float, ...]  # one positive weight for each model; the sum need not be 1
+    weights: tuple[float, ...]  # each model's positive weight in the average, at any scale
     earlier: int = 0  # the number of rounds that trained these models in earlier runs
     fragment: int = 0  # the fragment that is in the payload; 0 for whole models
     is_last: bool = True  # true for the final fragment, which completes the model
@@ -43,7 +43,7 @@ class Snapshot:
     # The fragment to return, or 0 for the whole model. Fragments that are requested one after the
     # other all come from the same round.
     fragment: int = 0
-    sent: bool = False  # if true, return the public copy; only gossip.wire topk keeps one
+    sent: bool = False  # if true, return the public copy instead; only top-k compression has one
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +58,8 @@ class Export:
     """Write the current model to `path`, as a safetensors file. Answered by Exported."""
 
     path: str
-    # '' marks the file as the run's last model. Any other value marks it as the best model, and
-    # says which held-out records chose it (see `learner.metadata.model_figures`).
+    # '' labels the file as the run's last model. For its best model, this says whether the records
+    # of its metrics have also chosen it: "same records" or "other records".
     chosen_on: str = ""
 
 
@@ -82,7 +82,8 @@ class ModelHashed:
     """The reply to HashModel."""
 
     sha256: str  # the hash of all tensors (`learner.metadata.model_hash`)
-    # The hash of only the values that peers exchange. It leaves out counters and personal layers.
+    # The hash of only the values that peers exchange, by which they compare their models. It leaves
+    # out personal layers, and counters such as BatchNorm's number of batches.
     shared_sha256: str
     # Where the exchanged values are in the model's flat vector, as (start, stop).
     shared_ranges: tuple[tuple[int, int], ...] = ()

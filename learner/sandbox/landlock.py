@@ -71,7 +71,8 @@ def version() -> int:
 def restrict(allowed: Iterable[tuple[str, int]], level: int) -> None:
     """Limit this thread to the `allowed` pairs of a path and its rights. Raises OSError.
 
-    `level` is the kernel's version of Landlock. Paths that do not exist are skipped.
+    `level` is the result of `version()`. Paths that cannot be opened are skipped. Where the kernel
+    supports it, TCP is refused too, as are signals and abstract sockets that leave the sandbox.
     """
     known_rights = sum(right for since, right in RIGHTS_SINCE.items() if since <= level)
     # This is struct landlock_ruleset_attr. Older versions know only its first one or two fields.
@@ -94,7 +95,7 @@ def _add_rule(rules: int, path: str, rights: int) -> None:
         return
     try:
         if not stat.S_ISDIR(os.fstat(path_fd).st_mode):
-            rights &= FILE_RIGHTS
+            rights &= FILE_RIGHTS  # the kernel rejects a folder's rights in a rule for a file
         if rights:
             call("syscall", ADD_RULE, rules, PATH_BENEATH, struct.pack("=Qi", rights, path_fd), 0)
     finally:

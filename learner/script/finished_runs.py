@@ -45,10 +45,10 @@ def load_finished_run(job: Job, checkpoints: Path, hello: Hello) -> tuple[RunMod
     `checkpoints` is the directory with the folders of all runs. Raises LearnerError if the model is
     not stored, or if the script has a different model.
     """
-    if not re.fullmatch(r"[\w-]+", hello.run):
+    if not re.fullmatch(r"[\w-]+", hello.run):  # the name must not lead out of the directory
         raise LearnerError("script", f"{hello.run[:64]!r} is no run")
     path = checkpoints / hello.run
-    if hello.run.startswith(RECEIVED):
+    if hello.run.startswith(RECEIVED):  # the name is that of a neighbour's file, not of a folder
         return _load_received(job, path, hello), MISSED
     layout = stored_layout(path)
     saved, _ = checkpoint.load_newest(path)
@@ -69,8 +69,9 @@ def load_finished_run(job: Job, checkpoints: Path, hello: Hello) -> tuple[RunMod
 def repair(question: RepairCheckpoint) -> bool:
     """Write a final checkpoint with the weights that another peer has sent.
 
-    Returns whether these weights cover the whole model. The remaining weights, such as layers that
-    are never exchanged, come from the newest intact checkpoint. Raises LearnerError, OSError.
+    Only the weights in `question.ranges` are taken. The others, such as layers that are never
+    exchanged, come from the newest intact checkpoint. Returns whether the ranges cover the whole
+    model. Raises LearnerError, OSError.
     """
     folder = Path(question.folder)
     saved, _ = checkpoint.load_newest(folder)
@@ -83,6 +84,7 @@ def repair(question: RepairCheckpoint) -> bool:
         raise LearnerError("checkpoint", f"the checkpoint in {folder} is of a smaller model")
     for start, stop in question.ranges:
         weights[0, start:stop] = final_weights[start:stop]
+    # The optimizer's and the algorithm's state belong to the old weights, so drop them.
     tensors = {
         name: tensor
         for name, tensor in saved.tensors.items()
@@ -91,6 +93,7 @@ def repair(question: RepairCheckpoint) -> bool:
     # `trained` counts the rounds of all runs. Add the rounds since the intact checkpoint.
     trained = saved.metadata.trained + question.round - saved.metadata.round
     metadata = replace(saved.metadata, round=question.round, trained=trained)
+    # `meaning` has the facts for an export. Its figures describe the old weights too.
     meaning = saved.meaning | {"round": question.round, "trained": trained, "figures": {}}
     checkpoint.save(
         folder, checkpoint.Checkpoint(metadata, tensors | {WEIGHTS_KEY: weights}, meaning)
@@ -99,7 +102,7 @@ def repair(question: RepairCheckpoint) -> bool:
 
 
 def _load_received(job: Job, path: Path, hello: Hello) -> RunModel:
-    """Load a model that a neighbour has sent. If it does not fit the script's model or is not
+    """Load a model that a neighbour has sent. If its layout is not the script's, or if it is not
     finite, delete the file and raise LearnerError.
     """
     try:

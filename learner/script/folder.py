@@ -36,7 +36,8 @@ NO_ARCHIVE = (
 
 
 def keep(descriptor: int, run_folder: Path, layout: str) -> None:
-    """Copy a script's archive into the run's folder, atomically. Raises OSError."""
+    """Copy the archive in the open file `descriptor` into the run's folder, atomically. `layout` is
+    the digest of the model's layout. Raises OSError."""
     run_folder.mkdir(parents=True, exist_ok=True)
     path = run_folder / ARCHIVE_NAME.format(layout)
     with (
@@ -50,7 +51,7 @@ def keep(descriptor: int, run_folder: Path, layout: str) -> None:
 def assemble(file: Path, run_folder: Path, folder: Path) -> list[str]:
     """Write `folder` from the exported weights in `file` and an archive in `run_folder`.
 
-    Uses the newest archive that fits the weights. Returns the names of the written files. Raises
+    Uses the newest archive that matches the weights. Returns the names of the written files. Raises
     LearnerError.
     """
     archives = sorted(
@@ -61,7 +62,7 @@ def assemble(file: Path, run_folder: Path, folder: Path) -> list[str]:
         try:
             with zipfile.ZipFile(path) as archive:
                 return _write(archive, file, folder)
-        # Try the next older archive. If none fits, the error of the newest one is raised.
+        # Try the next older archive. If none matches, the error of the newest one is raised.
         except _OtherLayout as error:
             problems.append(LearnerError("layout", str(error)))
         except OSError as error:
@@ -79,16 +80,16 @@ class _OtherLayout(Exception):
 
 
 def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
-    """Write the folder from one archive. Raises _OtherLayout if the archive does not fit `file`."""
-    # Check the names and sizes of all files before writing any.
+    """Write the folder from one archive and the exported `file`. Raises _OtherLayout."""
     if archive.getinfo(RECIPE).file_size > MAX_BYTES:
         raise ValueError("its list of tensors is too long")
     recipe = json.loads(archive.read(RECIPE))
-    if "refused" in recipe:
+    if "refused" in recipe:  # the script has sent a reason in place of a recipe
         reason = f"this model cannot be exported as a folder: {recipe['refused']!s:.500}"
         raise LearnerError("model", f"{reason}. Save it in the script, or name a file")
     members = [member for member in archive.infolist() if member.filename.startswith(FILES)]
     sizes = [(member.filename.removeprefix(FILES), member.file_size) for member in members]
+    # Check all names and sizes before any file is written. "weights" names the safetensors file.
     check_files([(recipe["weights"], 0), *sizes])
     # The recipe maps the library's name of each tensor to (its name in the exported file, dtype,
     # shape).
@@ -114,7 +115,8 @@ def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
 def _frozen_tensor(
     archive: zipfile.ZipFile, name: str, dtype: torch.dtype, shape: list[int]
 ) -> Tensor:
-    """Read a tensor that peers do not exchange. Raises _OtherLayout or ValueError."""
+    """Read a tensor from the archive, which has those that peers do not exchange and the exported
+    file therefore lacks. Raises _OtherLayout or ValueError."""
     try:
         member = archive.getinfo(TENSORS + name)
     except KeyError:
@@ -124,7 +126,7 @@ def _frozen_tensor(
         ) from None
     if member.file_size != math.prod(shape) * dtype.itemsize:
         raise ValueError(f"{name} has the wrong size")
-    if not member.file_size:
+    if not member.file_size:  # `frombuffer` rejects an empty buffer
         return torch.empty(shape, dtype=dtype)
     return torch.frombuffer(bytearray(archive.read(member)), dtype=dtype).reshape(shape)
 

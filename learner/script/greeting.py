@@ -50,7 +50,7 @@ NO_DELAY = "a private script ignores training.delay: it takes no step before tha
 
 
 def script_mu(job: Job) -> float:
-    """Return μ of the quasi-global momentum that a script computes; 0 for other algorithms."""
+    """Return the coefficient μ of the script's momentum in qg-dsgdm; 0 for other algorithms."""
     return job.algorithm.mu if job.algorithm.name == QUASI_GLOBAL else 0.0
 
 
@@ -62,8 +62,8 @@ def why_uncorrected(job: Job, hello: Hello) -> str:
         return ""
     if hello.why_uncorrected is None:  # old releases do not send the field
         return "its copy of gossipd is too old"
-    # Old scripts expect at most two segments, in a fixed order. A delay and a correction together
-    # need more.
+    # An old script does not read the segments' names, and expects at most two segments in a fixed
+    # order. A delay and a correction together need more.
     if job.training.delay and not hello.reads_segment_names:
         return hello.why_uncorrected or TOO_OLD_FOR_DELAY
     return hello.why_uncorrected
@@ -87,7 +87,7 @@ def read_hello(message: Message) -> Hello:
 
 def check_hello(job: Job, hello: Hello) -> None:
     """Raise LearnerError (script) if a script cannot take its steps as the job needs them."""
-    # In an experiment, a script must say which run it wants.
+    # In an experiment (its number is not 0), a script must say which run it wants.
     if job.experiment.number and not hello.run:
         raise LearnerError("script", NO_RUN.format(job.experiment))
     if script_mu(job) and not hello.has_nesterov_momentum:
@@ -106,9 +106,10 @@ def warnings_for(job: Job, hello: Hello) -> list[str]:
 
 def privacy_warnings(job: Job, hello: Hello) -> list[str]:
     """List warnings about what a script reveals, and about its steps in a private job."""
-    has_told_samples = hello.samples > 1  # 1 stands for an unknown number
+    has_told_samples = hello.samples > 1  # `samples` is this peer's size, or 1 if unknown
+    # With scaffold, gossipd may have chosen this weighting itself, so the owner may not expect it.
     if job.algorithm.name == SCAFFOLD and weighs_records(job) and has_told_samples:
-        return [SAMPLES_ARE_SHARED.format(hello.samples)]
+        return [SAMPLES_ARE_SHARED.format(hello.samples)]  # such a job is never private
     if not job.privacy.active:
         return []
     is_script_private = bool(hello.sampling_rate)  # only `gossipd.private.attach` reports a rate
@@ -125,6 +126,7 @@ def privacy_warnings(job: Job, hello: Hello) -> list[str]:
 def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> Welcome:
     """Build the welcome. If `needs_weights` is true, the run begins with the script's weights."""
     corrects = job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello)
+    # `released_names` lists the segments in the fixed order that old scripts expect.
     list_names = segment_names if hello.reads_segment_names else released_names
     # An overlap needs more shared memory, and a plan can introduce one later.
     has_delay = job.training.delay > 0 or (hello.follows_plans and may_have_plan(job))
@@ -138,6 +140,7 @@ def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> W
         segment_names=list_names(has_delay=has_delay, corrects=corrects),
         corrects_gradients=corrects,
         has_secure_aggregation=job.privacy.secure_aggregation,
+        # These flags tell the script that this learner has features which older releases lack.
         continues_after_end=True,
         accepts_new_layers=True,
         accepts_folder=True,

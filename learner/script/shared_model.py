@@ -26,14 +26,14 @@ from learner.model.vector import Entry, Layout
 from learner.protocol import tensors
 from learner.training.local_training import Correction
 
-# A checkpoint's tensors.
+# The tensors in which a checkpoint stores the layout.
 LAYOUT_KEY = "script.layout"  # names and shapes as JSON, uint8
 PARAMETERS_KEY = "script.parameters"  # how many of these tensors are parameters
-EXTRAS_KEY = "script.rest"  # `StateExtras` as JSON, uint8
+EXTRAS_KEY = "script.rest"  # `layout.rest` as JSON, uint8; see `NamedTensors`
 
 
 class SharedModel:
-    """The model `x` in shared memory, float32 [1, d]."""
+    """The segments that the learner shares with a script, and tensors that are views of them."""
 
     def __init__(self, layout: Layout, *, has_delay: bool, corrects: bool = False) -> None:
         """Create the segments (`gossipd.script.transport.segments`).
@@ -45,6 +45,7 @@ class SharedModel:
         try:
             names = segment_names(has_delay=has_delay, corrects=corrects)
             self.descriptors = {name: new_segment(size_bytes) for name in names}
+            # `map` closes its descriptors, and the originals must stay open for scripts.
             copies = {name: os.dup(descriptor) for name, descriptor in self.descriptors.items()}
             segments = Segments.map(copies, size_bytes)
         except (OSError, ValueError) as error:
@@ -56,7 +57,7 @@ class SharedModel:
         self.correction: Correction | None = None
         if segments.gradient is not None and segments.correction is not None:
             self.gradient = _row(segments.gradient, torch.float32, layout.trained)
-            # The segment `correction` holds both vectors of a `Correction`, one after the other.
+            # The segment `correction` has two bfloat16 vectors: the correction, then the lookahead.
             lookahead = segments.correction[torch.bfloat16.itemsize * layout.trained :]
             self.correction = Correction(
                 _row(segments.correction, torch.bfloat16, layout.trained),
@@ -103,8 +104,8 @@ class NamedTensors(nn.Module):
         super().__init__()
         layout = shared.layout
         exchanged = dict(zip(layout.names, layout.parts(shared.x[0]), strict=True))
-        # `tied` maps each further name of a tied weight to the name under which it is exchanged.
-        # `constants` are tensors of the state_dict that are not exchanged.
+        # `layout.rest` has the state_dict's other entries, the *extras*. `tied` maps each further
+        # name of a tied weight to its exchanged name. `constants` are not exchanged at all.
         tied = layout.rest.get("tied", {})
         constants = layout.rest.get("constants", {})
         self._tensors = {
@@ -149,13 +150,14 @@ def stored_layout(checkpoints: Path) -> Layout | None:
 def _layout(
     shapes: Sequence[tuple[str, Sequence[Any]]], parameters: int, extras: Mapping[str, Any]
 ) -> Layout:
-    """Make a layout from (name, shape) pairs, of which the first `parameters` are no buffers. The
+    """Make a layout from (name, shape) pairs: first `parameters` parameters, then the buffers. The
     script's dtypes do not matter, because float32 values are exchanged.
     """
     names = tuple(str(name) for name, _ in shapes)
     if len(set(names)) < len(names):
         duplicate = next(name for name in names if names.count(name) > 1)
         raise LearnerError("layout", f"two tensors of the script have the name {duplicate!r}")
+    # Peers compare the names without the prefixes of wrappers, such as "module.".
     entries = (
         Entry(compared_name(str(name)), tuple(map(int, shape)), "float32") for name, shape in shapes
     )

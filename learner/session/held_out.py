@@ -53,8 +53,9 @@ class RunData:
     ) -> None:
         """Load the data. Raises LearnerError.
 
-        `continues` is a guess of the earlier run whose model this run continues, or ''. Check it
-        with `fits` after the model is built. `report` gets the progress of computing features.
+        `continues` is the earlier run whose model this run continues, or ''. It is a guess, because
+        the model is built after the data. So call `fits` once the model exists, and then `begin`.
+        `report` gets the progress while a base computes its features.
         """
         if command.source and (wrong := check_source(command.source)):
             raise LearnerError("data", f"the configured data source: {wrong}")
@@ -63,14 +64,16 @@ class RunData:
         self._folder = Path(command.checkpoint_dir)
         self._past = self._past_with(continues)
         self._guessed_run = continues
-        own = OwnTable(**command.own)
-        setting = Setting(command.bases, lambda: choose(command.device), report)
+        own = OwnTable(**command.own)  # the owner's settings for reading a table
+        setting = Setting(command.bases, lambda: choose(command.device), report)  # for the base
         # `_unwritten` is the history that `write` still has to store, or None if there is none.
         self.dataset, self._unwritten = data.load_job_for_run(
             job, command.source, command.data_dir, own, self._past, setting
         )
         self.dataset = replace(self.dataset, site=command.site)
         self.notes = (*self.dataset.notes, *data.privacy_notes(job, self.dataset))
+        # Other sites see an intercept, and it reveals the site's base rate. So a site gets none if
+        # that rate rests on too few records.
         if job.model.site_intercepts and not command.site:
             self.notes += (NO_INTERCEPT,)
         elif job.model.site_intercepts and is_rate_of_few(job, self.dataset, command.least_records):
@@ -97,16 +100,16 @@ class RunData:
             return
         if self._past.is_inherited:  # a change in the earlier run is no change in this run
             current = replace(current, changed="", since=0)
-        if self.dataset.changed and trained:
+        if self.dataset.changed and trained:  # a change does not matter to an untrained model
             current = replace(current, changed=self.dataset.changed, since=round)
         self.changed = current.changed
         self.since = current.since
-        # The folder may have this history already: `reading` is a hash of the records and the
-        # settings. It is still written if its summary is missing, as after an older release.
+        # The folder may have this history already: `reading` is a digest of the records and the
+        # settings. Write it anyway if its summary file is missing, as after an older release.
         stored = None if self._past.is_inherited else self._past.history
         is_stored = stored is not None and stored.reading == current.reading
         self._unwritten = None if is_stored and history.has_summary(self._folder) else current
-        self._past = Past(current.is_shared)  # frees the old history
+        self._past = Past(current.is_shared)  # an empty past, to free the old history's memory
 
     def write(self, *, again: bool = False) -> None:
         """Store the split. Call this just before the model is trained or saved. Until then, the
@@ -130,7 +133,7 @@ class RunData:
         is_shared = self._job.partition.kind != "none"  # whether all peers split one data set
         past = past_of(self._folder, command.source) if command.resume else Past(is_shared)
         if past.is_new and command.resume:
-            for folder, _, _ in command.earlier:
+            for folder, _, _ in command.earlier:  # the runs that this run could continue
                 if Path(folder).name == continues:
                     past = replace(past_of(Path(folder), command.source), is_inherited=True)
         return replace(past, is_shared=is_shared)

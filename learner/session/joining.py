@@ -33,12 +33,12 @@ class Joining:
     """Answers the daemon's commands Snapshot, at a donor, and Bootstrap, at a joining peer."""
 
     def __init__(self, model: LocalModel, copies: Copies | None, folder: Path) -> None:
-        """`folder` is where a temporary copy of the model may be stored."""
+        """`copies` has the public copy, if the job keeps one. `folder` is for the disk copy."""
         self._model = model
         self._copies = copies
         self._folder = folder
-        # A model in fragments is fetched while training goes on. The copy keeps the fragments
-        # consistent: all are of the same round.
+        # A model in fragments is fetched while training goes on. So the fragments come from a
+        # temporary *disk copy* of the model, and all are of the same round.
         self._copy: DiskCopy | None = None
 
     def bootstrap(self, command: messages.Bootstrap, payload: Received) -> messages.Bootstrapped:
@@ -66,8 +66,8 @@ class Joining:
     ) -> tuple[messages.SnapshotTaken, memoryview]:
         """Return the model, one fragment of it, or with `command.sent` its public copy.
 
-        If `weights` is given, it stands in for the model's exchanged parameters, but not for its
-        buffers.
+        With a plan, `weights` has the exchanged parameters as they were before this turn, without
+        buffers. They are sent in place of the current ones, whose last steps are not mixed yet.
         """
         model = self._model
         x = model.trainer.x
@@ -81,12 +81,13 @@ class Joining:
             round, copy = self._copies.own()
             return messages.SnapshotTaken(round), _bytes(copy)
         if not command.fragment:
+            # The daemon keeps these bytes while `x` changes, so copy them.
             return messages.SnapshotTaken(model.round), copy_to_give(_bytes(x[0]))
         if model.algorithm.fragments.count == 1:  # the whole model without the personal layers
             shared = fragments.take(x, model.ranges(1))
             return messages.SnapshotTaken(model.round), _bytes(shared[0])
-        # A request for fragment 1 begins a new download. It gets a fresh copy, unless another peer
-        # is still fetching the old one.
+        # A request for fragment 1 begins a new download. It gets a fresh disk copy, unless another
+        # peer is still fetching the old one.
         if self._copy is None or (command.fragment == 1 and not self._copy.is_used):
             self.drop_copy()
             self._copy = DiskCopy(self._folder, x, model.round)
@@ -94,12 +95,12 @@ class Joining:
         return messages.SnapshotTaken(self._copy.round), _bytes(part)
 
     def drop_unused_copy(self) -> None:
-        """Delete the copy on disk unless a peer is still fetching it."""
+        """Delete the disk copy unless a peer is still fetching it."""
         if self._copy is not None and not self._copy.is_used:
             self.drop_copy()
 
     def drop_copy(self) -> None:
-        """Delete the copy on disk, even if a peer is still fetching it."""
+        """Delete the disk copy, even if a peer is still fetching it."""
         if self._copy is not None:
             self._copy.close()
         self._copy = None
@@ -108,12 +109,13 @@ class Joining:
 def _average(donors: list[tuple[float, Tensor]], robust: Robust, *, caught: int) -> Tensor:
     """Average the donors' models, which are given as (weight, model [d]).
 
-    `caught` is the number of models that were already rejected as not finite.
+    `caught` models were already rejected as not finite, so a robust rule expects that many fewer
+    Byzantine donors.
     """
     weights = [weight for weight, _ in donors]
     first, *others = models = [model for _, model in donors]
     are_equal = all(map(first.equal, others))  # if so, avoid the rounding of a mean
-    if robust.active:  # a robust rule runs even for equal models, because it refuses too few
+    if robust.active:  # also for equal models, because the rule raises if there are too few donors
         average = average_of(torch.stack(models), weights, robust, caught=caught)
         return first if are_equal else average
     if are_equal:

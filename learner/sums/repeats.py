@@ -32,11 +32,13 @@ logger = logging.getLogger("learner")
 # members repeats its update that closely, the difference of the two sums still has a cosine of 0.97
 # with the missing member's update.
 NEAR = 0.1
-# The limit for a round that is known to draw only a part of the records. Its update repeats only if
-# it draws the same batches, and then differs only by rounding errors.
+# Replaces NEAR for a round that is known to draw only some of the records. Its update repeats only
+# if it draws the same batches, and then differs only by rounding errors.
 SAME_BATCHES = 0.01
 FILE = "masked-updates.json"
-KEPT = 32  # a run remembers its first KEPT updates and its last KEPT
+# A run remembers its first KEPT updates, which a job that is submitted again would repeat, and its
+# last KEPT, whose rounds may be trained again.
+KEPT = 32
 REPEATED = (
     "nearly the same update was in a sum of other members, and the two sums would reveal an update."
     " If this goes on, take fewer records in a round, or add noise with privacy.mechanism, or"
@@ -59,13 +61,14 @@ def why_repeated(job: Job, *, records: int, drawn: int) -> str:
 
 
 def least_distance(job: Job, *, records: int, drawn: int) -> float:
-    """Return the relative distance that an update must keep from earlier masked updates. It is 0 if
-    secret batches or privacy noise make the updates differ anyway.
+    """Return the relative distance that an update must keep from earlier masked updates, or 0 if
+    it cannot repeat. The arguments are those of `why_repeated`.
     """
-    if job.privacy.active:
+    if job.privacy.active:  # the noise differs each time
         return 0.0
     if not drawn or why_repeated(job, records=records, drawn=drawn):
         return NEAR
+    # The built-in trainer draws new, secret batches. A script may draw the same ones again.
     return SAME_BATCHES if job.trains_script else 0.0
 
 
@@ -86,7 +89,7 @@ class MaskedUpdates:
         self._has_warned = False  # of a failed write
         self._own = list(_read(self._file))
         self._of_other_runs: list[_Masked] = []
-        with contextlib.suppress(OSError):  # a job's code may read its own run only
+        with contextlib.suppress(OSError):  # in the sandbox, other runs' folders cannot be read
             for file in folder.parent.glob(f"*/{FILE}"):
                 if file != self._file:
                     self._of_other_runs += _read(file)

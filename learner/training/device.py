@@ -1,10 +1,10 @@
-"""Chooses the device that trains (`learner.device`), and keeps each peer's random states on it.
+"""Chooses the device that trains, and keeps each peer's random states on it.
 
 Rules kept here:
 - a device is taken only if a small calculation works on it: a driver may be too old, or another
   process may use the GPU exclusively;
-- only what a step needs is on the device. Messages, mixing, checkpoints and the copies that undo a
-  command are on the CPU, so that peers and checkpoints do not depend on devices;
+- only what a step needs is on the device. Messages, mixing, checkpoints and the copies for a
+  rollback are on the CPU, so that peers and checkpoints do not depend on devices;
 - a GPU that cannot be used is never replaced by the CPU in silence.
 """
 
@@ -59,7 +59,8 @@ def choose(name: str) -> torch.device:
 def missing_gpu(setting: str, used: torch.device, last: str) -> Message:
     """Return a warning for the owner if the CPU trains although a GPU is expected, else NO_MESSAGE.
 
-    `setting` is `learner.device`. `last` is the device on which this peer has trained, or ''.
+    `setting` is the value of `learner.device`, and `used` the result of `choose`. `last` is the
+    device on which this peer has trained before, or ''.
     """
     # Only "auto" can fall back to the CPU.
     if setting != "auto" or used != CPU:
@@ -134,6 +135,7 @@ class RandomStates:
             self._states.append(self._derived() if saved is None else saved.clone())
 
     def _derived(self) -> Tensor:
+        """Return a state for the device, seeded with a hash of the CPU's state."""
         digest = hashlib.blake2b(self._states[0].numpy().tobytes(), digest_size=7).digest()
         generator = torch.Generator(self._device)
         return generator.manual_seed(int.from_bytes(digest, "big")).get_state()

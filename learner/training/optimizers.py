@@ -74,20 +74,21 @@ def _penalty_factors(job: Job, layout: Layout, device: torch.device) -> Tensor:
     # Frozen parameters and buffers, which end the vector, get 0.
     unfrozen_values = layout.trained - layout.fixed
     factors = (torch.arange(layout.dimension, device=device) < unfrozen_values).float()
+    # Each tensor of the model, with a view of its factors.
     views = list(zip(layout.entries, layout.parts(factors), strict=True))
     trained_biases = [view for entry, view in views if entry.name.endswith("bias") and view.any()]
     if trained_biases:  # the last layer's bias
         trained_biases[-1].zero_()
-    # When a pretrained model is fine-tuned whole, penalize only the new head. The penalty would
-    # pull the pretrained weights towards 0.
+    # When a base is fine-tuned whole, penalize only the new head. The penalty would pull the
+    # pretrained weights towards 0.
     if job.model.base and job.model.trained == "all":
         for entry, view in views:
             if not entry.name.startswith("head."):
                 view.zero_()
     for entry, view in views:
         if job.model.site_intercepts and entry.name.endswith(site_intercepts.TENSOR):
-            # The sites' base rates can differ widely. So the prior on each site's intercept is no
-            # stronger than a standard normal.
+            # The sites' event rates can differ widely. So cap the penalty on each site's intercept
+            # at 1, which is a standard normal prior.
             view.fill_(min(1.0, 1 / job.optimizer.penalty))
     return factors
 
@@ -146,7 +147,8 @@ class Penalty:
         order = torch.randperm(len(y), generator=torch.Generator().manual_seed(0))
         y = y[order[:MAX_RECORDS]]
         answer = task.constant(y, self._outputs)
-        # Cox's loss compares the records within a batch, so it depends on the batch size.
+        # Most losses are computed for each record by itself (`has_own_losses`). Cox's loss compares
+        # the records within a batch, so it needs batches as large as in training.
         batches = [y] if task.has_own_losses else torch.split(y, batch)
         total = sum(
             len(targets) * float(task.loss(answer.expand(len(targets), -1), targets))

@@ -27,8 +27,8 @@ from learner.training.gradients import Computation
 
 
 class PrivateGradients:
-    """Wraps a `Computation`: clips each record's gradient, and adds noise to their sum. The other
-    methods are passed through.
+    """Wraps a `Computation`, which computes the gradients and evaluations of n peers' models. Only
+    its gradients are made private; the other methods are passed through.
     """
 
     def __init__(
@@ -44,8 +44,8 @@ class PrivateGradients:
         self._random = random
         self._job = job
         self.trained = layout.trained - layout.fixed  # the number of values that get noise
-        # Their indices. Weights that the job freezes (`layout.fixed`) follow all the others, so a
-        # slice is enough. Those that the model's own code freezes may be anywhere.
+        # Their indices. If the job freezes weights, these follow all the others, so a slice is
+        # enough. Otherwise the model's own code may have frozen weights anywhere.
         self._noised: slice | Tensor = slice(0, self.trained)
         if frozen is not None and not layout.fixed:
             self._noised = (~frozen[: layout.trained]).nonzero().flatten()
@@ -84,6 +84,7 @@ class PrivateGradients:
         # Divide by the expected batch size: the actual size would reveal how many records it had.
         share = 1 / self._job.training.batch_size
         noised = sums[:, self._noised]
+        # In place: noised ← share · (noised + clip · σ · standard normal noise).
         add_noise(noised, self._random.normal, clip * share * self._noise, share=share)
         if isinstance(self._noised, Tensor):  # then `noised` is a copy
             sums[:, self._noised] = noised
@@ -111,7 +112,8 @@ class PrivateGradients:
 
 def check_layers(model: nn.Module) -> None:
     """Raise LearnerError (model) for a layer that computes with several records at once."""
-    still = still_layers(model)  # these use fixed statistics, and not those of the batch
+    # OVER_BATCH has layers such as BatchNorm. Frozen ones are safe: they use stored statistics.
+    still = still_layers(model)
     for name, layer in model.named_modules():
         if isinstance(layer, OVER_BATCH) and layer not in still:
             raise LearnerError(
