@@ -11,10 +11,9 @@ The caller reports differences with `dead_elsewhere` and `live_elsewhere`, dials
 Rules kept here:
 - a dispute is first left alone for the longest suspicion timeout, in which new accusations or a
   refutation may end it. After that time it is *overdue*, and this peer dials the member;
-- a death in a neighbour's table is accepted if two members have signed it, and this peer's dial
-  fails too;
+- a death in a neighbour's table is accepted if it has two votes, and this peer's dial fails too;
 - a death in this peer's table ends when a link to the member opens;
-- a wrong verdict suggests that this peer was cut off, if the verdict had few signatures or most
+- a wrong verdict suggests that this peer was cut off, if the verdict had few votes or most
   members are dead here. The peer then withdraws all verdicts that a neighbour's table contradicts.
   Otherwise each of those members would need a dial, or would flood the network with a refutation.
 """
@@ -39,6 +38,7 @@ class Disputes:
     """The differences about life and death between this peer's table and its neighbours'."""
 
     def __init__(self, known: Knowledge, profile: Profile) -> None:
+        """`known` has this peer's table, and applies changes to it."""
         self._known = known
         self._table = known.table
         self._profile = profile
@@ -62,7 +62,7 @@ class Disputes:
         self._deaths_elsewhere[peer] = Fate(
             peer, fate.incarnation, State.DEAD, tuple(votes.values())[:MAX_VOTES]
         )
-        # A death with fewer than two signatures is never accepted, so it needs no dial.
+        # A death with fewer than AGREEING (two) votes is never accepted, so it needs no dial.
         if len(votes) >= AGREEING:
             self._dial_if_overdue(peer, now)
 
@@ -74,22 +74,20 @@ class Disputes:
         if fate is None or fate.state is not State.DEAD or entry.incarnation != fate.incarnation:
             return
         if now < self._overruled_until:
-            self._known.acquit(peer, now)
+            self._known.acquit(peer, now)  # withdraws the verdict: the member is alive again
         else:
             self._dial_if_overdue(peer, now)
 
     def take_looks(self) -> list[str]:
-        """The members that this peer shall dial now."""
+        """Return the members that this peer shall dial now, and empty that list."""
         looks = self._to_dial
         self._to_dial = []
         return looks
 
     def not_found(self, peer: str, now: float) -> None:
-        """Note that a dial of a member has failed. If its dispute is overdue and two members have
-        signed its death, accept that death.
-        """
-        # This peer signs no death that it knows only from a neighbour's table (`unchecked`). Now
-        # that its own dial has failed, it may sign this one (`Membership.testimony`).
+        """Note that a dial of a member has failed, which may settle its dispute."""
+        # `unchecked` has the deaths that this peer has only copied from another table, and so does
+        # not vote for. Now that its own dial has failed, it may vote for this one.
         self._table.unchecked.discard(peer)
         if not self._is_overdue(peer, now):
             return
@@ -103,9 +101,9 @@ class Disputes:
         """Note that a link to a member is up. Returns the fate that the member has to refute, if
         any.
 
-        A member refutes a fate that two other peers have signed, and so becomes alive in all tables
-        at once. This peer withdraws a fate by itself only if it has too few signatures for that, or
-        if the refutation is overdue.
+        A member refutes a fate with the votes of two other peers, and so becomes alive in all
+        tables at once. This peer withdraws a fate by itself only if it has too few votes for that,
+        or if the dispute is overdue.
         """
         here = self._table.fate(peer)
         elsewhere = self._deaths_elsewhere.get(peer)

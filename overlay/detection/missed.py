@@ -1,17 +1,17 @@
 """Tracks the members that do not answer this peer, and observes further members beyond them.
 
-This peer misses a member from its own accusation until the member has a link, a new incarnation or
-a verdict. Usually the verdict comes within a second. If it does not, the member's other observers
-may have failed too. This peer then *passes* the member: it also observes and dials the next member
-on the ring, and so on until a member answers. So two survivors walk towards each other from both
-ends of a gap, link up, and both accuse every member in between.
+A member stays missed until it has a link, a new incarnation or a verdict. Usually the verdict comes
+within a second. If it does not, the member's other observers may have failed too. This peer then
+*passes* the member: it also observes and dials the next member on the ring, and so on until a
+member answers. So two survivors walk towards each other from both ends of a gap, link up, and both
+accuse every member in between.
 
 Rules kept here:
 - only this peer's own failed dials and silent links make it pass a member. Accusations by others
   never do, so false accusations cannot make their author an observer of further members;
 - a member that this peer no longer observes is no longer missed;
-- a passed member is not dialled again unless it is a regular neighbour, and members are passed only
-  at a heartbeat. So the walk makes at most six new dials in each heartbeat interval.
+- a passed member is not dialled again unless it is a regular neighbour. Members are passed only at
+  a heartbeat, so each heartbeat adds at most six dials: two on each of the three rings.
 """
 
 from __future__ import annotations
@@ -27,8 +27,9 @@ class MissedMembers:
     """The members that this peer misses, and those among them that it has passed."""
 
     def __init__(self, table: Membership, graph: Neighbourhood, *, wait_s: float) -> None:
-        """A missed ring neighbour (`graph.watched`) is passed after `wait_s`. Any other missed
-        member is passed at the next heartbeat.
+        """`graph` has the *regular* neighbours (`all_wanted`), and among them the ring neighbours
+        (`watched`). A missed ring neighbour is passed after `wait_s`, which leaves time for a
+        verdict. A member further on is passed at the next heartbeat.
         """
         self._table = table
         self._graph = graph
@@ -60,7 +61,7 @@ class MissedMembers:
         """The members that this peer observes: its ring neighbours, and those after passed ones."""
         if not self._passed:
             return self._graph.watched
-        if self._observed is None:  # members observe each other, so they are this peer's observers
+        if self._observed is None:  # observing is mutual, so these are this peer's own observers
             self._observed = self.observers(self._table.my_id)
         return self._observed
 

@@ -73,8 +73,10 @@ async def serve_preview(
     show: Callable[[Accept], Awaitable[Preview]],
     handshake_done: Callable[[], None],
 ) -> None:
-    """Answer an `Ask` with the job that `show` returns. `handshake_done` lifts the connection's
-    time limit once the ticket is accepted. Raises Denied if `show` does, and ConnectionLost.
+    """At a member: answer an `Ask`. Raises Denied if `show` does, and ConnectionLost.
+
+    `show` checks the ticket, calls its argument, and returns the job. `handshake_done` lifts the
+    handshake's time limit.
     """
 
     async def accept() -> None:
@@ -89,20 +91,21 @@ async def serve_preview(
 
 
 async def ask_for_job(tcp: Tcp, ticket: Ticket, name: str = "") -> Preview:
-    """Fetch the job with this name, without using up the ticket. '' stands for the job that a new
-    member would train. Raises Denied or Unreachable.
+    """At the ticket's holder: fetch the job with this name, without using up the ticket. '' stands
+    for the job that a new member would train. Raises Denied or Unreachable.
     """
 
     async def talk(socket: WebSocket, _: bytes, limit: trio.CancelScope) -> Preview:
         await _ask(socket, Ask(ticket.secret, name[:MAX_NAME]), limit)
         return await receive_preview(socket)
 
+    # Dial the ticket's addresses, and run `talk` with a member whose network has been verified.
     return await with_member(tcp, ticket, talk)
 
 
 async def pass_question_on(network: Dialling, address: str, asked: Ask, accept: Accept) -> Preview:
-    """Pass a holder's `Ask` on to the issuer at `address`, and return the issuer's answer. Raises
-    Denied or Unreachable.
+    """At a member that did not make the ticket: pass the `Ask` on to the issuer at `address`, and
+    return its answer. Raises Denied or Unreachable.
     """
     try:
         with trio.fail_after(PASS_ON_S) as limit:

@@ -26,8 +26,9 @@ from overlay.wire.messages import RELAYS_SINCE
 
 PREFIX = "gossipd-ticket-"
 SECRET_BYTES = 16
-MAX_TICKET = 4096
+MAX_TICKET = 4096  # bytes of the msgpack array
 _CHECK_BYTES = 4
+# Base64 text, at most about as long as that of the largest ticket with its checksum.
 _ENCODED = re.compile(rf"[\w-]{{1,{(MAX_TICKET + 8) * 4 // 3}}}", re.ASCII)
 # What mail programs add: "> " before a quoted line, and "=" at a soft line break of
 # quoted-printable.
@@ -74,13 +75,13 @@ def is_ticket(text: str) -> bool:
 
 def write_ticket(ticket: Ticket) -> str:
     """The ticket as text without spaces."""
-    # The earlier protocol version has no field `names_relay`, so old releases can read the ticket.
+    # Encoding for the version before RELAYS_SINCE (20) leaves out the field `names_relay`.
     version = RELAYS_SINCE if ticket.names_relay else RELAYS_SINCE - 1
     return to_text(PREFIX, _CODEC.encode(ticket, version))
 
 
 def to_text(prefix: str, data: bytes) -> str:
-    """Write bytes in a ticket's format, with any `prefix`."""
+    """Write bytes in a ticket's format. Relays use it for their codes, with another `prefix`."""
     return prefix + base64.urlsafe_b64encode(data + _checksum(data)).decode().rstrip("=")
 
 

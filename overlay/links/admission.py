@@ -24,7 +24,7 @@ import trio
 from overlay.addresses import is_loopback
 from overlay.transport.endpoints import remote_end
 
-# If the rates of more addresses than this are tracked, the quiet addresses are forgotten.
+# If the rates of more addresses than this are tracked, those with an empty bucket are forgotten.
 MAX_ADDRESSES = 4096
 
 
@@ -61,7 +61,7 @@ class Admission:
 
     def __init__(self, settings: AdmissionSettings) -> None:
         self._settings = settings
-        self._pending: dict[Pending, None] = {}
+        self._pending: dict[Pending, None] = {}  # an ordered set
         self._counts: dict[str, int] = {}  # by address
         # A leaky bucket by address. Each handshake moves this time 1 / `per_second` seconds into
         # the future. The address is too fast while the time is more than `burst` such steps ahead.

@@ -41,8 +41,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("gossipd.overlay")
 
 RETRY_S = 0.5
-# Hole punching may keep failing. After this many failures in a row at a `punch://` address, the
-# control link is ended too. Other addresses are dialled without a limit.
+# Hole punching through NAT routers may keep failing. After this many failures in a row, the control
+# link is ended too, so that it is dialled anew. Other addresses are dialled without a limit.
 PUNCHES = 4
 
 
@@ -73,6 +73,7 @@ class DataLinks:
             connection = open_connection(
                 self._links.network, address, path=DATA_PATH, max_message_bytes=MAX_DATA_BYTES
             )
+            # `dial_delay_s` is extra time for a process that is slow, as under heavy load.
             timeout_s = self._dial_timeout_s + self._links.machine.dial_delay_s
             try:
                 with trio.fail_after(timeout_s) as scope:
@@ -80,6 +81,7 @@ class DataLinks:
                         connection as (websocket, verified_id),
                         self.take_over(websocket, is_client=True) as socket,
                     ):
+                        # TLS has verified this id. On a plain link, it is ''.
                         if verified_id and verified_id != link.peer:
                             raise HandshakeFailed("another peer answers")
                         await socket.send(DATA.encode(DataHello(link.link_id)))
@@ -102,7 +104,7 @@ class DataLinks:
         self, websocket: WebSocket, *, is_client: bool
     ) -> AsyncIterator[DataSocket]:
         """Take the connection from a `WebSocket`, and yield it as a `DataSocket`, which is faster
-        for large messages. Call this only while the other end waits for an answer.
+        for large messages. The other end must be waiting, or its bytes could be lost in the change.
         """
         socket = DataSocket(
             await websocket.release(),
@@ -126,7 +128,7 @@ class DataLinks:
             lambda kind: link.rates.count(kind, 1, trio.current_time()),
             link.speeds,
             self._resources.allocate,
-            has_checksums=not self._links.transport.secured,
+            has_checksums=not self._links.transport.secured,  # TLS detects damage by itself
             version=link.version,
         )
         self._links.meter.opened(socket, is_data=True)

@@ -54,8 +54,8 @@ CALLS_PER_ADDRESS = Allowance(rate=0.5, burst=20)
 # leave room for handshakes and frames.
 MAX_REQUEST_BYTES = 2 * MAX_ENROL_BYTES
 MAX_ANSWER_BYTES = MAX_PREVIEW_BYTES + MAX_PREVIEW_BYTES // 8
-# The time to find an issuer: enough for three silent addresses. The caller waits for
-# `dialling.LIMIT_S`.
+# The time to find an issuer: enough for three silent addresses, each of which gets PASS_ON_S. The
+# caller itself gives up after `dialling.LIMIT_S`.
 SEARCH_S = 3 * PASS_ON_S
 
 
@@ -75,21 +75,21 @@ class Forwarder:
         self._calls = RateTable(Limits({CALL: CALLS_PER_ADDRESS}))
 
     async def serve(self, socket: WebSocket, handshake_done: Callable[[], None]) -> None:
-        """Connect a caller to an issuer, and copy bytes until either hangs up. Raises Denied or
-        ConnectionLost.
+        """Connect a caller to an issuer, and copy bytes until either hangs up. `handshake_done`
+        lifts the handshake's time limit. Raises Denied or ConnectionLost.
         """
         addresses = self._issuer_addresses()
         if not addresses:
             raise Denied("away", AWAY)
-        caller = address_group(remote_host(socket.stream))
+        caller = address_group(remote_host(socket.stream))  # its IPv4 address or IPv6 /64
         if not self._admits(caller):
             raise Denied("busy", "too many peers are joining through this member")
         self._callers[caller] += 1
         try:
-            with trio.move_on_after(TRANSFER_S):
+            with trio.move_on_after(TRANSFER_S):  # long enough for the preview of a job
                 handshake_done()
                 async with await self._reach(addresses) as issuer_stream:
-                    # This is the TCP connection below. `Forwarded` is still sent with TLS.
+                    # Take the TCP connection below TLS. `socket` can still send one last message.
                     caller_stream = await leave_tls(socket)
                     await socket.send(ENROL.encode(Forwarded()))
                     async with trio.open_nursery() as nursery:
@@ -110,7 +110,7 @@ class Forwarder:
         if self._callers[caller] >= MAX_CALLERS_PER_ADDRESS:
             return False
         now = trio.current_time()
-        if self._calls.of(caller).count(CALL, 1, now):
+        if self._calls.of(caller).count(CALL, 1, now):  # returns the exceeded limit, or ''
             return False
         return self._all_calls.take(1, now)
 

@@ -53,13 +53,13 @@ class Link:
     # Limits how fast the neighbour may send to this peer.
     rates: PeerRates
     address: str  # the address that this peer has dialled; '' if the neighbour dialled
-    way: Way
+    way: Way  # "direct", "punched" through NAT routers, or "relayed"
     version: int  # the protocol version that both peers speak
     is_relay: bool = False  # whether the neighbour's certificate says that it only relays
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     # None while there is no data link.
     data: DataLink | None = None
-    speeds: Speeds = field(default_factory=Speeds)
+    speeds: Speeds = field(default_factory=Speeds)  # of the last large transfers
     # Senders of tensors wait for this event. It is set while there is a data link. It is also set
     # when the whole link has ended, so that no sender waits for ever.
     data_ready: trio.Event = field(default_factory=trio.Event)
@@ -69,7 +69,7 @@ class Link:
     clock: Reading | None = None
     # Whether `close` was called. Messages that are queued after that are dropped.
     closing: bool = False
-    ended: trio.Event = field(default_factory=trio.Event)
+    ended: trio.Event = field(default_factory=trio.Event)  # `manager` sets it
     waiting_bytes: int = 0  # the bytes in the outbox
     # The two ends of the outbox.
     _send: trio.MemorySendChannel[_Queued | _Close] = field(init=False)

@@ -1,8 +1,8 @@
 """Decides in the handshake of a link whether two peers may link, and which network they then share.
 
-The real overlay and the simulator both use these functions. The dialling peer sends a `Hello`, and
-the other peer answers with a `Welcome` or a `Refuse`. A greeting's field `record` has the member
-entry of its author. Peers of different networks never link.
+The dialling peer sends a `Hello`, and the other peer answers with a `Welcome` or a `Refuse`. The
+field `record` has the member entry of the message's sender, its *author*. Peers of different
+networks never link. The simulator uses these functions too.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def make_hello(
 ) -> Hello:
     """Build the dialling peer's first message.
 
-    `adopting` is true if this peer is willing to join the other peer's network.
+    `adopting` is true if this peer is willing to adopt the other peer's network.
     """
     table = machine.table
     return Hello(
@@ -34,8 +34,9 @@ def make_hello(
         instance,
         link_id,
         table.digest,
+        # Homeless peers exchange their candidacies to agree on which of them founds a network.
         None if machine.network_id else machine.candidacy(now),
-        machine.reach.passes_on,
+        machine.reach.passes_on,  # whether this peer relays for others
         OLDEST_VERSION,
     )
 
@@ -53,7 +54,7 @@ def version_refusal(hello: Hello, me: MemberEntry) -> Refuse | None:
     This is checked first, because the other fields may mean something else in another version. The
     reason names both peers, because the users of both read it.
     """
-    oldest = hello.oldest or hello.version
+    oldest = hello.oldest or hello.version  # 0 means that the author speaks only one version
     if hello.version >= OLDEST_VERSION and oldest <= PROTOCOL_VERSION:
         return None
     own_name, other_name = (entry.name or short(entry.peer_id) for entry in (me, hello.record))
@@ -68,10 +69,10 @@ def version_refusal(hello: Hello, me: MemberEntry) -> Refuse | None:
 def refusal(
     hello: Hello, machine: OverlayMachine, *, is_adopting: bool, now: float
 ) -> Refuse | None:
-    """Return the reason to refuse the author of `hello`, or None to accept it.
+    """Return the reason why the accepting peer refuses the author of `hello`, or None.
 
-    `is_adopting` is true while this peer is itself dialling a peer whose network it would join. If
-    the result is None and this peer has no network, the caller must make it join the author's
+    `is_adopting` is true while this peer is itself dialling a peer whose network it would adopt. If
+    the result is None and this peer is homeless, the caller must make it adopt the author's
     network.
     """
     table = machine.table
@@ -90,11 +91,11 @@ def refusal(
     if hello.network not in ("", network):
         return Refuse("network", _other_network(network, hello.network))
     if not hello.network and is_adopting and table.my_id < author:
-        # Each peer would join the other's network: the lower id keeps its own.
+        # Each peer would adopt the other's network: the lower id keeps its own.
         return Refuse("busy", "this peer is joining another itself; try again")
-    if not machine.admits(author):
+    if not machine.admits(author):  # the link would be one guest too many
         return Refuse("busy", "this peer has as many newcomers as it takes at a time; try again")
-    if machine.prefers_own_dial(author, hello.instance, now):
+    if machine.prefers_own_dial(author, hello.instance, now):  # dials cross, and this peer's wins
         return Refuse("duplicate", "there is a link already")
     return None
 
@@ -103,12 +104,13 @@ def objection(
     welcome: Welcome, machine: OverlayMachine, *, adopting: bool, now: float
 ) -> Refuse | None:
     """Return the reason why the dialling peer rejects the link after a `welcome`, or None to accept
-    it. `adopting` is true if it will then join the author's network.
+    it. `adopting` is as in `make_hello`.
     """
     if revocation_of(welcome.record, machine.table) is not None:
         return Refuse("revoked", "the peer that answers there was revoked")
     if not adopting and welcome.network != machine.network_id:
         return Refuse("network", _other_network(welcome.network, machine.network_id))
+    # Two crossing dials were both accepted, and the author's wins.
     if machine.yields_own_dial(welcome.record.peer_id, welcome.instance, now):
         return Refuse("duplicate", "there is a link already")
     return None
@@ -120,6 +122,7 @@ def is_wrong_member(target: str, answering: str, table: Membership) -> bool:
     A link to a member that is not live in the table is accepted, because this may be its only known
     address.
     """
+    # A `target` that is no id is an address, such as a seed, at which any member may answer.
     return is_id(target) and answering != target and table.is_live(answering)
 
 
@@ -132,7 +135,7 @@ def check_author(entry: MemberEntry, proven: str, signer: Signer) -> Refuse | No
     """
     if proven and entry.peer_id != proven:
         raise WireError(f"{short(proven)} speaks in the name of {short(entry.peer_id)}")
-    if signer.knows(entry):
+    if signer.knows(entry):  # verifies the signature and the certificate
         return None
     return Refuse(
         "expired", "the certificate is not valid now: compare clocks, or join with a new ticket"
@@ -144,6 +147,7 @@ def revocation_of(entry: MemberEntry, table: Membership) -> Revocation | None:
     revocations = table.revocations
     if not revocations or not entry.chain:
         return revocations.get(entry.peer_id)
+    # The revocation of its issuer excludes a member too, unless the table has it already.
     known = table.get(entry.peer_id) is not None
     return revocations.against(read_chain(entry.chain), known=known)
 
