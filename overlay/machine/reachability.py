@@ -36,7 +36,7 @@ Place = tuple[bytes, tuple[str, ...]]
 class _Absence:
     """An observed member without a link.
 
-    - `since`: when its absence began;
+    - `since`: since when it has had no link;
     - `accuse_at`: when to accuse it next;
     - `wait_s`: the current pause between two accusations;
     - `incarnation`: its incarnation at the last accusation or refutation; −1 if it was not accused.
@@ -73,7 +73,7 @@ class Reachability:
     def linked(
         self, peer: str, instance: bytes, addresses: tuple[str, ...], *, dialled: bool
     ) -> None:
-        """Note that a link is up. `dialled` is true if this peer has dialled it directly."""
+        """Note that a link is up. `dialled` is true if this peer has opened it, without a relay."""
         self._refusing.discard(peer)
         self._absent.pop(peer, None)
         self._incarnation_at_failure.pop(peer, None)
@@ -81,8 +81,8 @@ class Reachability:
         if dialled:
             self._reached[peer] = self._tried[peer] = place
             return
-        # The member has dialled, or the link is relayed. So dial the member back again. An earlier
-        # success stays valid only for the same process at the same addresses.
+        # This link proves nothing about the member's address, so let `to_dial_back` list it again.
+        # An earlier success stays valid only for the same process at the same addresses.
         self._tried.pop(peer, None)
         if self._reached.get(peer) != place:
             self._reached.pop(peer, None)
@@ -93,7 +93,8 @@ class Reachability:
             self._reached[peer] = self._tried[peer]
 
     def missed(self, peer: str, incarnation: int) -> None:
-        """Note a failed dial. A higher `incarnation` than at the first failure is a refutation."""
+        """Note a failed dial. If the member's `incarnation` has risen since the first failure, it
+        is alive although dials fail, so it no longer counts as reached."""
         if self._incarnation_at_failure.setdefault(peer, incarnation) < incarnation:
             self._reached.pop(peer, None)
 
@@ -106,12 +107,12 @@ class Reachability:
         return peer in self._reached and self._reached[peer][1] == addresses
 
     def refused(self, peer: str) -> None:
-        """A member's port refused a dial: its first accusation of silence is due sooner."""
+        """Note that a member's port has refused a dial, so that it is accused sooner."""
         self._refusing.add(peer)
         self.hurry(peer, self._refused_s)
 
     def hurry(self, peer: str, wait_s: float) -> None:
-        """Accuse a member for the first time when it has had no link for `wait_s`."""
+        """Bring a member's first accusation forward, to `wait_s` after its link was lost."""
         absence = self._absent.get(peer)
         if absence is not None and not absence.was_accused:
             absence.accuse_at = min(absence.accuse_at, absence.since + wait_s)
@@ -145,8 +146,8 @@ class Reachability:
                 absence.incarnation = incarnation
                 absence.wait_s = min(8 * absence.wait_s, MAX_REFUTED_PAUSE * self._absent_s)
                 absence.accuse_at = now + absence.wait_s
-            # Refutations may have raised `wait_s` above MAX_PAUSE. Keep that value for the next
-            # refutation, but wait at most MAX_PAUSE while the member does not refute.
+            # An accusation is due. Refutations may have raised `wait_s` above MAX_PAUSE: keep that
+            # value for the next refutation, but wait at most MAX_PAUSE until then.
             elif now >= absence.accuse_at:
                 absence.incarnation = incarnation
                 if absence.wait_s < MAX_PAUSE * self._absent_s:

@@ -38,8 +38,9 @@ class AntiEntropy:
     """Asks neighbours for table entries, answers their requests, and stores their answers."""
 
     def __init__(self, known: Knowledge, profile: Profile) -> None:
+        """`known` has this peer's table, applies changes to it, and broadcasts them."""
         self._known = known
-        self._trip_s = profile.trip_s
+        self._trip_s = profile.trip_s  # the longest round trip
         self._asked_at = -math.inf
         self._checked_bucket = 0  # the last bucket that was checked for expired certificates
 
@@ -77,6 +78,7 @@ class AntiEntropy:
         members = table.members_in(buckets)
         expired = [m.entry for m in members if m.is_live and table.has_expired(m.entry)]
         fates = [Fate(entry.peer_id, entry.incarnation, State.DEAD) for entry in expired]
+        # Apply the fates without a broadcast, because each peer can derive them itself.
         self._known.judge(fates, "", now, tell=False)
 
     def learn(self, page: SyncPage, source: str, now: float) -> list[MemberEntry]:
@@ -95,7 +97,8 @@ class AntiEntropy:
             # decides whether to accept the fate.
             elif table.get(entry.peer_id) is not None:
                 self._known.learn(entry, source, now)
-            # It is absent there, and unknown here. Store it as absent, and do not broadcast it.
+            # It is absent there, and unknown here. Store it as absent, without a broadcast.
+            # `unchecked` keeps this peer from voting for the death before it has dialled itself.
             elif entry.peer_id not in table.former:
                 self._known.recall(entry, fate, now)
                 table.unchecked.add(entry.peer_id)
@@ -111,9 +114,10 @@ class AntiEntropy:
             held = table.get(entry.peer_id)
             if held is None or table.is_live(held.peer_id):
                 continue
+            # `testimony` is the member's fate, with this peer's vote added if it has too few.
             if entry.incarnation < held.incarnation and (fate := table.testimony(held.peer_id)):
                 rows.append((held, fate))
-        return whole_pages(rows)
+        return whole_pages(rows)  # each entry is in the same page as its fate
 
 
 def _revocations(table: Membership, buckets: Iterable[int]) -> list[Revoked]:
@@ -122,7 +126,7 @@ def _revocations(table: Membership, buckets: Iterable[int]) -> list[Revoked]:
 
 
 def _rows(table: Membership, buckets: Iterable[int], *, with_absent: bool) -> list[SyncPage]:
-    """Build the pages for these buckets. The entries of absent members are optional."""
+    """Build the pages for these buckets. Absent members get their entries only `with_absent`."""
     entries = []  # of live members
     fates = []  # fates that are not paired with an entry
     rows = []  # (entry, fate) of absent members

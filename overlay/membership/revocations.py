@@ -1,8 +1,5 @@
 """Stores the revocations that this peer knows, and decides which peers they exclude.
 
-A revoked member is either expelled, or has changed its key. In the second case, the revocation
-names the member's successor.
-
 Rules kept here:
 - a member that changes its key names one successor. If it names two, both are excluded as *rivals*.
   Otherwise one member could turn into many;
@@ -32,7 +29,8 @@ class Revocations:
     def __init__(self, known: Iterable[Revocation] = ()) -> None:
         # By `Revocation.key`, which is (revoked id, successor).
         self._held: dict[tuple[str, str], Revocation] = {}
-        self._successors: dict[str, set[str]] = {}  # by revoked id; '' means no new key
+        # By revoked id. The successor is '' if the member was expelled, and so has no new key.
+        self._successors: dict[str, set[str]] = {}
         self._rivals: dict[str, str] = {}  # for each rival: the old id that named it
         for revocation in known:
             self.add(revocation)
@@ -57,10 +55,11 @@ class Revocations:
         revoked = peer if peer in self._successors else self._rivals.get(peer)
         if revoked is None:
             return None
+        # '' sorts first, so an expulsion wins over a change of key.
         return self._held[revoked, min(self._successors[revoked])]
 
     def successor(self, peer: str) -> str:
-        """A member's id after all changes of its key; '' if it was expelled."""
+        """A member's id after all changes of its key; '' if it was expelled or has rivals."""
         visited = set()
         while peer and (revocation := self.get(peer)) is not None:
             visited.add(peer)
@@ -68,8 +67,8 @@ class Revocations:
         return peer
 
     def held(self, revocation: Revocation) -> Revocation | None:
-        """Return the stored revocation with which this one competes, or None. That is the one with
-        the same successor or, if the member has too many successors, the one with the largest.
+        """Return the stored revocation that this one could replace, or None. That is the one with
+        the same successor or, if the member has too many successors, the one with the largest id.
         """
         successors = self._successors.get(revocation.peer_id, ())
         if revocation.successor not in successors and len(successors) > MAX_SUCCESSORS:
@@ -82,7 +81,7 @@ class Revocations:
         if held is not None and held.key != revocation.key:  # too many successors
             return revocation.successor < held.successor
         if held is not None:
-            return revocation.end > held.end
+            return revocation.end > held.end  # it expires later
         # A revocation without a certificate chain is signed by the authority.
         return not revocation.chain or len(self._held) < MAX_REVOCATIONS
 

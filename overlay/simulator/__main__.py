@@ -58,6 +58,7 @@ _rate = _number(float, lambda value: 0 <= value < 1e4, "a number per second, 0 o
 def main(arguments: list[str] | None = None) -> int:
     """Run the simulation that the command line describes; returns the exit code."""
     parsed = _parser().parse_args(arguments)
+    # A scenario's options are None unless they were given; `Options` has their defaults.
     named = {field.name: getattr(parsed, field.name) for field in fields(Options)}
     options = Options(**{name: value for name, value in named.items() if value is not None})
     settings = Settings(

@@ -1,12 +1,11 @@
 """A simulated network that also measures: detection times, false deaths, and the state of links.
 
 Rules kept here:
-- a reported death is *false* if the member's process runs normally and the reporting peer can reach
-  it. It is *true* if the member is stopped, excused or out of reach. A death of a process that has
-  ended is neither. Each incarnation of a member counts once;
-- the network has recovered when the running peers form one connected component, and each of them
-  has a link to all its neighbours on the hash rings of the running peers. A link counts only if it
-  is up at both ends.
+- a reported death is *false* if the member runs normally and the reporting peer can reach it. It is
+  *true* if the member is stopped, out of reach, or was recently interrupted (*excused*). A death of
+  a process that has ended is neither. Each incarnation of a member counts once;
+- the network has recovered (is *whole*) when the running peers are connected, and each has a link
+  to all its neighbours on their hash rings. A link counts only if it is up at both ends.
 """
 
 from __future__ import annotations
@@ -32,12 +31,12 @@ class ObservedNetwork(SimulatedNetwork):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        # For each victim of the scenario: when each survivor learned of its death.
+        # The scenario enters its victims as keys here, and fills `survivors` and `excused`. For
+        # each victim, this has the times at which the survivors learned of its death.
         self.learned: dict[str, array[float]] = {}
-        # Ids of the peers whose reports count in `learned`.
         self.survivors: set[str] = set()
         self.deaths_said: array[float] = array("d")  # times of all other reported deaths
-        self.excused: set[str] = set()  # recently interrupted peers, whose deaths are not false
+        self.excused: set[str] = set()
         # Both hold pairs (peer, incarnation).
         self.false_deaths: set[tuple[str, int]] = set()
         self.true_deaths: set[tuple[str, int]] = set()
@@ -68,7 +67,8 @@ class ObservedNetwork(SimulatedNetwork):
         current = member.machine.table.me.incarnation
         reported = current if fate is None else fate.incarnation
         death = (subject, reported)
-        is_healthy = member.is_up and subject not in self.excused
+        is_healthy = member.is_up and subject not in self.excused  # `is_up`: not stopped
+        # A reporter cannot reach a member across a partition, or while its own packets are dropped.
         is_reachable = not self.is_cut(reporter.id, subject) and reporter.id not in self.cut_ids()
         # A stopped peer may learn of a true death only after the member has refuted it.
         is_late_report = reported != current and death in self.true_deaths
@@ -82,7 +82,7 @@ class ObservedNetwork(SimulatedNetwork):
         self.traffic[kind] = self.traffic.get(kind, 0) + 1
 
     def links(self, members: Iterable[SimulatedPeer] | None = None) -> nx.Graph:
-        """The links between the running peers (or `members`) that are up at both ends."""
+        """The graph of the links between `members`, by default the running peers."""
         return links_between(self.up() if members is None else members)
 
     def neighbours_of_all(self, members: Iterable[SimulatedPeer]) -> dict[str, frozenset[str]]:

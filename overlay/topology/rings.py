@@ -8,9 +8,9 @@ probability (Law & Siu, "Distributed construction of random expander networks", 
 section 3).
 
 Rules kept here:
-- the rings contain all known peers, and the caller's `is_member` selects the members: a departure
-  costs nothing here, and one set of rings serves for the graph of the members that train and for
-  that of all members;
+- the rings contain all known peers. A *member* here is one that the caller's `is_member` selects,
+  such as a live or a training peer. So a departure costs nothing, and one set of rings serves
+  several graphs;
 - adding a peer costs O(log n) and a copy within a list; finding a neighbour costs O(log n) plus the
   number of non-members in between.
 """
@@ -39,7 +39,7 @@ class Rings:
 
     def fork(self) -> Rings:
         """Return a copy. It shares its memory with the original until one of them changes, so that
-        ten thousand simulated peers need only one."""
+        ten thousand simulated peers need only one set of rings."""
         copy = Rings(self._network_id, 0)
         copy._rings = self._rings
         copy._known = self._known
@@ -90,8 +90,7 @@ class Rings:
                         if still_needed == 0:
                             break
         nearby.discard(peer)
-        # Skip counting the members if possible: in a full mesh, 2 * `count` neighbours would
-        # already be all other members.
+        # With this many neighbours, a full mesh could add none. So skip counting the members.
         if len(nearby) >= 2 * count and is_member(peer):
             return frozenset(nearby)
         all_members = self._members_up_to(2 * count + 1, is_member)
@@ -103,8 +102,8 @@ class Rings:
         self, peer: str, count: int, is_member: IsMember, passed: Container[str]
     ) -> frozenset[str]:
         """Walk from a peer in both directions on the first `count` rings, and return the members on
-        the way. Each walk ends with the first member that is not in `passed`; that member is
-        included.
+        the way. Each walk includes and ends with the first member that is not in `passed`. The
+        failure detector uses this to look beyond members that do not answer.
         """
         members: set[str] = set()
         for ring, at in zip(self._rings[:count], self._indices_of(peer), strict=False):

@@ -2,10 +2,9 @@
 
 Rules kept here:
 - a schedule is plain, immutable data; the caller maps positions to peers;
-- row i contains the weights of the vectors that position i averages: `rows[i][j] = w` adds w times
-  j's vector, and i's own vector has the rest, 1 − sum. For a weight of None, the job's rule
-  decides;
-- links are symmetric even if only one end sends its vector.
+- `rows[i][j] = w` means that position i adds w times j's vector. Its own vector has the rest of the
+  weight, 1 − sum. For a weight of None, the job's rule decides;
+- an edge may have one direction, but both its ends need the link.
 """
 
 from __future__ import annotations
@@ -22,10 +21,10 @@ Row = Mapping[int, float | None]
 Rows = tuple[Row, ...]
 
 
-@dataclass(frozen=True, slots=True, eq=False)  # equal to any mapping with the same items
+@dataclass(frozen=True, slots=True, eq=False)  # keeps Mapping's `==`, which compares the items
 class CompleteRow(Mapping[int, float | None]):
-    """A row of the complete graph: all positions 0..count-1 except `position`, in constant
-    memory."""
+    """A row of the complete graph, in constant memory: it has the weight None for all positions
+    0..count-1 except `position`."""
 
     count: int
     position: int
@@ -64,7 +63,6 @@ class Schedule:
 
     @property
     def period(self) -> int:
-        """The number of rounds after which the schedule repeats."""
         return len(self.rounds)
 
     @property

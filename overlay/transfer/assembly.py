@@ -26,8 +26,8 @@ CHUNK_START = DATA.encode(Chunk(0, 0, 0, b""))[:7]
 
 
 def chunk_at(request: int, data: memoryview, offset: int, *, has_checksums: bool) -> Message:
-    """Encode the chunk of `data` that begins at `offset`. Returns its header and a view of its
-    data.
+    """Encode the chunk of `data` that begins at `offset`, for the fetch with the number `request`.
+    Returns the chunk's header and a view of its data.
     """
     part = data[offset : offset + CHUNK_BYTES]
     crc32 = zlib.crc32(part) if has_checksums else 0
@@ -55,7 +55,7 @@ def read_head(start: memoryview, size: int) -> tuple[Chunk, int] | None:
         return None
     if not all(type(number) is int for number in (request, offset, crc32)):
         return None
-    if int.from_bytes(start[kind_at + 1 : data_at]) != size - data_at:
+    if int.from_bytes(start[kind_at + 1 : data_at]) != size - data_at:  # data must fill the rest
         return None
     return Chunk(request, offset, crc32, b""), data_at
 
@@ -64,6 +64,7 @@ class Assembly:
     """Collects the chunks of one offered blob in a buffer. It does no I/O."""
 
     def __init__(self, offer: Offer, allocate: Allocate = new_memory, scope: str = "") -> None:
+        """`offer` has the blob's size and digest. `allocate` provides memory for its `scope`."""
         self.offer = offer
         self.buffer = allocate(offer.size_bytes, scope)
         self.damaged: list[int] = []  # offsets of chunks that must be sent again

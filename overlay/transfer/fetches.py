@@ -37,8 +37,8 @@ class Fetch:
     `stalls`.
     """
 
-    want: Want
-    # Raises FetchFailed for an offer that does not fit.
+    want: Want  # the request as it was sent
+    # The caller's test of the sender's offer, such as of its size. Raises FetchFailed.
     check: Callable[[Offer], None]
     progress: Progress
     # Sends a message to the blob's sender.
@@ -49,7 +49,7 @@ class Fetch:
     stalls: trio.CancelScope = field(default_factory=trio.CancelScope)
     offer: Offer | None = None  # None until an offer has passed `check`
     failure: FetchFailed | None = None
-    is_declined: bool = False
+    is_declined: bool = False  # if so, the sender needs no message that the fetch has ended
     # When the offer arrived, on Trio's clock.
     began_s: float = 0.0
     has_progress: bool = False  # whether data have arrived since the last `on_progress`
@@ -57,7 +57,7 @@ class Fetch:
     _retries: int = 0
 
     def fail(self, failure: FetchFailed) -> None:
-        """End the transfer."""
+        """Wake the requesting task, whose call of `result` then raises `failure`."""
         self.failure = failure
         self.ended.set()
 
@@ -114,7 +114,7 @@ class Fetch:
             raise FetchFailed(f"the sender broke the protocol: {protocol_error}")
         if self.offer is not None and self.assembly is not None and self.assembly.complete:
             return self.offer, self.assembly.buffer
-        if self.ended.is_set():
+        if self.ended.is_set():  # the link has ended; otherwise, `stalls` has expired
             raise Interrupted(self.assembly)
         raise FetchFailed(f"received nothing for {STALLED_S:.0f} s")
 

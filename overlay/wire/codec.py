@@ -98,6 +98,7 @@ def _fields(value: msgspec.Struct, version: int) -> tuple[Any, ...]:
 
 @functools.cache
 def _known_fields(kind: type[msgspec.Struct], version: int) -> int:
+    """Return how many of a struct's first fields exist in this protocol version."""
     hints = get_type_hints(kind, include_extras=True)
     return sum(_added_in(hints[name]) <= version for name in kind.__struct_fields__)
 
