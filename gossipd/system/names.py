@@ -19,13 +19,15 @@ from pathlib import Path
 
 IS_WINDOWS = sys.platform == "win32"
 IGNORES_CASE = sys.platform in ("win32", "darwin")  # as their disks do by default
-MAX_SOCKET_PATH = 103  # bytes on macOS
+# The longest path of a Unix socket, in bytes: on all systems (macOS has the lower limit), and here.
+MAX_SOCKET_PATH = 103
 MAX_SOCKET_PATH_HERE = 107 if sys.platform == "linux" else MAX_SOCKET_PATH
 # Windows' limits in UTF-16 units, unless an administrator has enabled long paths. A folder's path
 # must leave room for a file name of 12 characters.
 MAX_WINDOWS_PATH = 259
 MAX_WINDOWS_FOLDER = 247
 
+# What Windows refuses: certain characters, a final dot or space, and the names of its devices.
 _FORBIDDEN = re.compile(r'[\x00-\x1f<>:"/\\|?*]|[. ]\Z')
 _DEVICE = re.compile(
     r"(con|conin\$|conout\$|prn|aux|nul|(com|lpt)[0-9¹²³]) *(\.|\Z)", re.IGNORECASE
@@ -67,6 +69,7 @@ def is_alias(path: Path) -> bool:
     """
     if not IGNORES_CASE or not path.exists():
         return False
+    # Compare in one encoding of accents, which does not count as another spelling.
     stored = {unicodedata.normalize("NFD", name) for name in os.listdir(path.parent)}
     return unicodedata.normalize("NFD", path.name) not in stored
 
@@ -105,6 +108,7 @@ def folded(name: str) -> str:
     """Normalize a name's case and accents. Two names give the same result if some system treats
     them as the same file.
     """
+    # `casefold` alone would keep ı apart from i, although both have the capital I.
     return unicodedata.normalize("NFD", name).upper().casefold()
 
 

@@ -30,7 +30,7 @@ from gossipd.system.shared_memory import MFD_CLOEXEC
 F_GET_SEALS = 1034
 MADV_HUGEPAGE = 14
 DESCRIPTOR_BYTES = 4  # a file descriptor is a C int
-# As in numpy: a buffer of 4 MiB contains a whole huge page of 2 MiB, wherever it begins.
+# From 4 MiB on, a buffer contains a whole huge page of 2 MiB, wherever it begins.
 MIN_LARGE_PAGES_BYTES = 1 << 22
 
 
@@ -73,11 +73,13 @@ class PassedMemory:
         return open(self.descriptor, "rb", closefd=False)
 
     def close(self) -> None:
-        """Close the descriptor. The pages stay allocated while another process has a descriptor."""
+        """Give up only this descriptor: another process that has one can still read the memory."""
         os.close(self.descriptor)
 
     def free(self) -> None:
-        """Free the pages, also if a forked child has the descriptor, and close it."""
+        """Free the pages and close, for the program that has made the memory. `close` alone would
+        leave them allocated while a forked child has the descriptor.
+        """
         with suppress(OSError):  # after a failure, closing the last descriptor frees the pages
             os.ftruncate(self.descriptor, 0)
         self.close()

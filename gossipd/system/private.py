@@ -1,8 +1,8 @@
 """Makes files and folders that no other user of this machine can use, and checks that.
 
 On Linux and macOS that is a mode without rights for the group and others. On Windows it is an
-access control list (ACL) for this user, the administrators and the system. That ACL inherits
-nothing from above, and all that is in a folder inherits it.
+access control list (ACL) for this user, the administrators and the system. It inherits nothing
+from the parent folder, and a folder's contents inherit it.
 
 All functions raise OSError.
 """
@@ -38,6 +38,7 @@ def open_private(path: Path | str, flags: int) -> int:
     if sys.platform == "win32":
         from gossipd.system import windows_files
 
+        # `os.open` cannot set an ACL, so create the file first, and then only open it.
         if flags & os.O_CREAT:
             try:
                 windows_files.create_private_file(os.fspath(path))
@@ -97,7 +98,7 @@ def is_for_all_users(folder: Path) -> bool:
         common.append(os.path.expandvars(r"%SYSTEMROOT%\Temp"))
         return folder == folder.parent or folder in [Path(path) for path in common if path]
     else:
-        status = folder.stat()
+        status = folder.stat()  # such a folder has the sticky bit, and belongs to root
         return bool(status.st_mode & stat.S_ISVTX) and status.st_uid == 0
 
 
@@ -106,6 +107,6 @@ def owner_id() -> str:
     if sys.platform == "win32":
         from gossipd.system import windows_files
 
-        return f"*{windows_files.own_sid()}"
+        return f"*{windows_files.own_sid()}"  # the star marks a security identifier (SID)
     else:
         return str(os.geteuid())

@@ -47,8 +47,8 @@ ADMINISTRATOR = "administrator" if IS_WINDOWS else "root"
 
 # PowerShell interprets these characters inside double quotes, unless a backtick precedes them.
 _ACTIVE = "[$`\u201c\u201d\u201e]"
-# One unit for `split_windows`: all backslashes before a double quote, a backtick with the character
-# that it escapes, or any single character.
+# One token for `split_windows`: all backslashes before a double quote, a backtick with the
+# character that it escapes, or any single character.
 _WINDOWS_TOKEN = re.compile(rf'\\+(?=")|`{_ACTIVE}|.', re.DOTALL)
 
 
@@ -68,21 +68,17 @@ def join(words: Iterable[str]) -> str:
 
 
 def typed(words: Iterable[str]) -> str:
-    """Return the command line as a user has to type it. PowerShell runs a quoted program only after
-    `&`.
-    """
+    """Like `join`, for a line that a user types: PowerShell runs a quoted program only after &."""
     line = join(words)
     return f"& {line}" if IS_WINDOWS and line.startswith('"') else line
 
 
 def command(purpose: str, *paths: Path) -> str:
-    """Return this system's command for a purpose in COMMANDS, such as "delete files", applied to
-    `paths`.
-    """
+    """Fill `paths` into this system's command for a purpose in COMMANDS, such as "delete files"."""
     from gossipd.system.private import owner_id
 
     template = COMMANDS.get(sys.platform, _LINUX_COMMANDS)[purpose]
-    separator = ", " if IS_WINDOWS else " "
+    separator = ", " if IS_WINDOWS else " "  # PowerShell takes several paths as one list
     quoted = separator.join(quote(str(path)) for path in paths)
     return template.format(paths=quoted, user=owner_id() if "{user}" in template else "")
 
@@ -113,7 +109,7 @@ def split_windows(line: str) -> list[str]:
                 words.append(word)
             word = None
             continue
-        # The branches below set `text` to the characters that this unit adds to the word.
+        # The branches below set `text` to the characters that this token adds to the word.
         if text.startswith("\\") and is_before_quote:
             # Before a quote, each pair of backslashes stands for one backslash. A remaining
             # backslash makes the quote an ordinary character.

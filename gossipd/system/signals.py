@@ -26,7 +26,8 @@ else:
 CAN_SEND_SIGTERM = sys.platform != "win32"
 CLOSED_OUTPUT = 141  # the exit code that a shell reports after SIGPIPE
 CLOSING_EVENTS = (2, 6)  # Windows' CTRL_CLOSE_EVENT and CTRL_SHUTDOWN_EVENT
-CLOSING_S = 30.0  # longer than Windows waits: 5 s for a window, 20 s for a service
+# After these events, Windows gives a process 5 s to stop, and a service 20 s. This is longer.
+CLOSING_S = 30.0
 
 
 def stop_this_process() -> None:
@@ -38,15 +39,15 @@ def stop_this_process() -> None:
 
 
 def stop_with_console() -> None:
-    """On Windows, raise SIGTERM when the console window is closed. The process then has five
-    seconds to stop.
-    """
+    """On Windows, raise SIGTERM when the console window is closed or the system shuts down."""
     if sys.platform == "win32":
         _install_console_handler()
 
 
 def on_termination(handler: Callable[[int], object]) -> None:
-    """Call `handler` with the signal's number for each request to stop other than Ctrl-C."""
+    """Call `handler` with the signal's number for each request to stop. Ctrl-C is left out, so that
+    it still raises KeyboardInterrupt.
+    """
     stop_with_console()
     for number in STOP:
         if number != signal.SIGINT:
@@ -54,8 +55,8 @@ def on_termination(handler: Callable[[int], object]) -> None:
 
 
 def ignore_scheduler_warning() -> None:
-    """Ignore SIGUSR1, with which a scheduler such as Slurm warns of a job's end, unless this
-    program has a handler for it. Later children inherit the setting.
+    """Ignore SIGUSR1, with which a scheduler such as Slurm warns of its time limit. By default,
+    it would end the process. A program's own handler is kept. Later children inherit the setting.
     """
     if sys.platform != "win32" and signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
         signal.signal(signal.SIGUSR1, signal.SIG_IGN)
@@ -77,7 +78,7 @@ def run_until_output_closes(program: Callable[[], int]) -> int:
         try:
             return program()
         finally:
-            print(end="", flush=True)
+            print(end="", flush=True)  # so that buffered output fails here, and not at the exit
     except OSError as error:
         if not _is_closed_pipe(error):
             raise
@@ -92,7 +93,8 @@ def run_until_output_closes(program: Callable[[], int]) -> int:
 
 
 def _is_closed_pipe(error: OSError) -> bool:
-    # Windows' C library reports a closed pipe as EINVAL.
+    # Windows' C library reports a closed pipe as EINVAL. That has other causes too, so rule out an
+    # error about a file, an error of Windows itself, and output to a terminal.
     if sys.platform == "win32" and error.errno == errno.EINVAL:
         return error.filename is None and not error.winerror and not sys.stdout.isatty()
     return isinstance(error, BrokenPipeError)

@@ -46,7 +46,7 @@ class StatusLine:
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
         self._lock = threading.RLock()  # signal handlers take it too
-        self._drawn = ""  # the sequence that has drawn the row; '' while it is not reserved
+        self._drawn = ""  # the last escape sequence of `show`; '' while the row is not reserved
 
     def is_available(self) -> bool:
         """Check whether the row can be drawn now."""
@@ -58,7 +58,8 @@ class StatusLine:
             if (size := self._size()) is None:
                 return
             # `region` lets only the rows above the last one scroll. `row` goes to the last row,
-            # resets the colours, and replaces its text.
+            # resets the colours, and replaces its text. The last column stays empty, so that the
+            # text cannot wrap.
             region = f"\x1b[1;{size.lines - 1}r"
             row = f"\x1b[{size.lines};1H\x1b[m{ERASE_ROW}{_cut(text, size.columns - 1)}"
             sequence = f"{SCROLL_ALL}{MAKE_ROOM}{SAVE_CURSOR}{region}{row}{RESTORE_CURSOR}"
@@ -87,12 +88,12 @@ class StatusLine:
                     os.write(self._stream.fileno(), RELEASE.encode())
 
     def suspend(self) -> None:
-        """Release the row, and stop this process as Ctrl-Z does. Returns when it continues."""
+        """Release the row, and suspend the process as Ctrl-Z does. Returns when it continues."""
         if sys.platform != "win32":
             with self._lock:
                 self.release()
                 handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
-                signal.raise_signal(signal.SIGTSTP)
+                signal.raise_signal(signal.SIGTSTP)  # without the handler, this suspends
                 signal.signal(signal.SIGTSTP, handler)
 
     def _size(self) -> os.terminal_size | None:
@@ -122,7 +123,8 @@ def open_status_line(stream: TextIO) -> Iterator[StatusLine]:
         if sys.platform != "win32" and is_capable(stream):
             previous = signal.signal(signal.SIGTSTP, lambda *_: line.suspend())
             stack.callback(signal.signal, signal.SIGTSTP, previous)
-            # After a change of the size, the old status may stand in any row below the cursor.
+            # After the window is resized, the old status may stand in any row below the cursor.
+            # `release` erases them all.
             previous = signal.signal(signal.SIGWINCH, lambda *_: line.release())
             stack.callback(signal.signal, signal.SIGWINCH, previous)
         stack.callback(line.release)

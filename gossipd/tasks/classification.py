@@ -31,8 +31,8 @@ class Classification(Task):
     main_metric = "accuracy"
     has_classes = True
     gives_probabilities = True
-    # Twice the default. Only the difference w between two classes' weights matters. The model
-    # stores it as w/2 and −w/2, whose squares sum to only half of w².
+    # The L2 penalty of a draft, twice that of `Task`. Only the difference w between two classes'
+    # weights matters. The model stores it as w/2 and −w/2, whose squares sum to only half of w².
     drafted_penalty = 40.0
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
@@ -57,7 +57,7 @@ class Classification(Task):
         return y
 
     def width(self, y: Tensor, y_test: Tensor, names: Sequence[str]) -> int:
-        """Count the job's class `names`, or else the classes up to the highest label."""
+        """Return k: the number of the job's class `names`, or else the highest label plus 1."""
         classes = int(max(y.max(), y_test.max())) + 1
         if max(classes, len(names)) < 2:  # an owner may have only one of the job's classes
             raise ValueError("all labels are 0; at least two classes are needed")
@@ -77,7 +77,7 @@ class Classification(Task):
         return functional.cross_entropy(outputs.movedim(-1, 1), y, reduction="none")
 
     def loss(self, outputs: Tensor, y: Tensor, reduction: str = "mean") -> Tensor:
-        """Reduce as PyTorch does, which rounds differently from the mean of `losses`."""
+        """Let PyTorch take the mean or sum. Reducing `losses` would differ in the last bits."""
         from torch.nn import functional
 
         return functional.cross_entropy(outputs, y, reduction=reduction)
@@ -89,7 +89,7 @@ class Classification(Task):
         return "auroc" if width == 2 else "accuracy"
 
     def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
-        # The metrics expect the event to be class 1, so swap the classes if it is class 0.
+        # `scoring.event` is the event's class. The metrics expect 1, so swap the classes for 0.
         is_event_first = outputs.shape[1] == 2 and scoring.event == 0
         return (outputs.flip(1), 1 - y) if is_event_first else (outputs, y)
 
@@ -101,6 +101,7 @@ class Classification(Task):
         return (counts / counts.sum()).log()
 
     def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
+        """Return two tables [n, m], whose columns correlate if the model has learnt something."""
         # Two classes give one column: the log odds of class 1, against the label.
         if outputs.shape[1] == 2:
             return outputs[:, 1:] - outputs[:, :1], y[:, None]
@@ -116,6 +117,9 @@ class Classification(Task):
         return classes
 
     def decisions(self, answers: Answers, scoring: Scoring) -> list[str]:
+        """Predict each record's class: the most probable one, unless two classes have a threshold
+        other than 0.5. `answers` maps each class's name to its probabilities, [n].
+        """
         import torch
 
         names = [*answers]
@@ -133,6 +137,7 @@ class Classification(Task):
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor] | None:
+        """Return the outputs, and the truths as class numbers, for computing metrics."""
         numbers = {name: number for number, name in enumerate(answers)}
         if not numbers.keys() >= set(truths):  # a class that the model does not have
             return None
@@ -141,5 +146,5 @@ class Classification(Task):
     def agreement(
         self, answers: Answers, truths: Sequence[Any], scoring: Scoring
     ) -> dict[tuple[str, str], float]:
-        """Count the records whose predicted class is the true one."""
+        """Count the right `decisions`. In the key, '' means whole records, not a single answer."""
         return {("", "accuracy"): sum(map(operator.eq, self.decisions(answers, scoring), truths))}

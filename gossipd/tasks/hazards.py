@@ -30,7 +30,7 @@ def _latest_first(time: Tensor, event: Tensor) -> tuple[Tensor, Tensor, Tensor]:
     sort order, and for each sorted record the start and the end (exclusive) of its tie.
     """
     # Build one integer key from time and event. Non-negative floats have the same order as their
-    # bits. Adding 0.0 turns −0.0 into 0.0, and all negative times get the same key.
+    # bits. Adding 0.0 turns −0.0 into 0.0. Negative times, which pad a batch, all count as −1.
     bits = (time.float() + 0.0).contiguous().view(torch.int32).long().clamp_min(-1)
     keys, order = (event.long() - 2 * bits).sort(stable=True)
     return order, torch.searchsorted(keys, keys), torch.searchsorted(keys, keys, right=True)
@@ -46,14 +46,16 @@ def cox_losses(score: Tensor, time: Tensor, event: Tensor) -> Tensor:
     """
     order, tie_start, tie_end = _latest_first(time, event)
     ordered = score.gather(-1, order)
-    ordered = ordered - ordered.detach()[..., :1]  # a large common part would cost precision
+    # Only differences of scores matter, and a large common offset would cost precision.
+    ordered = ordered - ordered.detach()[..., :1]
     sums = ordered.logcumsumexp(-1)
     # The log of the summed hazards of the records at risk, with and without the tied events.
     log_with_tie, log_without_tie = (
         sums.gather(-1, (at - 1).clamp_min(0)) for at in (tie_end, tie_start)
     )
     # Efron's rule: for the j-th of d tied events (from 0), j/d of the tied events' total hazard is
-    # removed from the hazard at risk. That total is the fraction 1 − `untied_fraction` of it.
+    # removed from the hazard at risk. `untied_fraction` is the fraction of the hazard at risk that
+    # belongs to the records outside the tie.
     removed_fraction = (torch.arange(score.shape[-1], device=score.device) - tie_start) / (
         tie_end - tie_start
     )

@@ -36,11 +36,9 @@ def proposed_steps(
 ) -> int:
     """Propose the trainer's remaining steps as the run's length, or 0 to keep the job's length.
 
-    The proposal counts only at the leader, when it begins the run.
-
-    `wanted_steps` is the trainer's total number of steps, and `epochs` is the same length in
-    epochs. `resumed_at` is the step of the checkpoint from which it resumes, or 0. `callback` is
-    the class name to show in a message.
+    Only the leader's proposal is used, when it begins the run. `wanted_steps` is the trainer's
+    total number of steps, and `epochs` is the same length in epochs. `resumed_at` is the step of
+    the checkpoint from which it resumes, or 0. `callback` is the class name to show in a message.
     """
     if wanted_steps >= ENDLESS_STEPS or epochs >= ENDLESS_EPOCHS:
         say(
@@ -56,12 +54,13 @@ def tell_run_length(
 ) -> None:
     """Print how the trainer's number of steps differs from the run's length.
 
-    `wanted_steps` is the trainer's total number of steps, or 0 if it has no end. `remedy` tells the
-    user how to get more steps, and has `{}` in place of their number.
+    Here `wanted_steps` is 0 for a trainer without an end. `remedy` tells the user how to get more
+    steps, and has `{}` in place of their number.
     """
     if peer.finished:
         say("the run has ended already: this trainer takes its final model, and does not train")
         return
+    # `peer.round_s` is set only with rounds by the clock.
     if 0 < wanted_steps <= resumed_at and not peer.round_s:
         say(
             f"the checkpoint is at step {resumed_at}, the end of this trainer's steps, so the"
@@ -92,7 +91,7 @@ def tell_run_length(
 
 
 def tell_of_best(checkpoint: str, *, is_joint: bool) -> None:
-    """Say what a trainer's best checkpoint holds."""
+    """Name the checkpoint that the trainer found best, and warn unless it has a joint model."""
     finding = f"The best checkpoint on your own data is {checkpoint}"
     if is_joint:
         say(f"{finding}. It has the joint model of that step")
@@ -105,7 +104,7 @@ def tell_of_best(checkpoint: str, *, is_joint: bool) -> None:
 
 def wait_for_joint_model(peer: Peer) -> None:
     """Wait for the end of the run and its joint model. If that fails, disconnect and warn."""
-    if not peer.is_in_job:
+    if not peer.is_in_job:  # the run has ended, or the script trains without the network
         return
     try:
         peer.wait()

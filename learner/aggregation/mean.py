@@ -20,18 +20,18 @@ from learner.errors import LearnerError
 # The consensus distance reads at most SAMPLED_VALUES of a model, in blocks of BLOCK_VALUES.
 SAMPLED_VALUES = 1 << 16
 BLOCK_VALUES = 1 << 10
-# Values are compared in pieces of this size, as float64 in numpy. Such pieces need no new memory
-# pages, and BLAS starts no threads for them.
+# It compares this many at a time, as float64 in numpy. For so few, numpy reuses freed memory, and
+# BLAS starts no threads.
 COMPARED_VALUES = 1 << 13
-# Up to this size, decoding a whole compressed message is faster than decoding its sampled blocks
-# one by one.
+# A `Vector` that is no tensor decodes a message as it is read. Up to this length, one read of all
+# its values is faster than a read of each sampled block.
 DECODED_VALUES = 1 << 19
 
 
 def weighted_mean(
     own: Tensor, received: Tensor, own_weight: float, weights: Sequence[float]
 ) -> Tensor:
-    """own_weight · own + Σ weights[i] · received[i], a new float32 [d]."""
+    """own_weight · own + Σ weights[i] · received[i], a new float32 [d]. `received` is [n, d]."""
     mixed = own * own_weight
     if len(weights):
         mixed.addmv_(received.t(), torch.tensor(weights, dtype=mixed.dtype))
@@ -50,8 +50,8 @@ def consensus_distance(vectors: Sequence[Vector], size: int) -> float | None:
     """Compute sqrt(mean ‖x_j − x̄‖²) / ‖x̄‖ over the first `size` values of the vectors, in
     float64. Return None for a single vector, or if x̄ is zero.
 
-    Of a large model, only SAMPLED_VALUES are compared, in evenly spaced blocks. Comparing all
-    values would take longer than averaging the models.
+    Of a large model, only evenly spaced blocks are compared. Comparing all values would take longer
+    than averaging the models.
     """
     if len(vectors) < 2:
         return None
@@ -95,7 +95,7 @@ def _sample(x: Vector, size: int) -> Iterable[NDArray[Any]]:
 
 def finite_rows(received: Tensor) -> list[bool]:
     """For each row of [n, m] whether all of its values are finite."""
-    # Fast path: a sum with NaN or infinity is not finite.
+    # Fast path: if the sum is finite, so is every value.
     if math.isfinite(_rough_sum(received)):
         return [True] * received.shape[0]
     return [bool(torch.isfinite(row).all()) for row in received]
@@ -106,6 +106,7 @@ def _rough_sum(values: Tensor) -> float:
     threads, which then spin for longer than the sum takes."""
     is_large = values.numel() > PIECE_VALUES
     if is_large and values.device.type == "cpu" and values.dtype == torch.float32:
+        # Without output axes, `einsum` sums over all axes.
         return float(numpy.einsum(values.detach().numpy(), range(values.dim()), ()))
     return values.sum().item()
 

@@ -1,8 +1,8 @@
 """Lazy vectors, whose values are computed in pieces when they are read.
 
 In a round, the learner decodes the neighbours' messages, averages them, and writes the result into
-the model. With lazy vectors, it does all three steps on one piece while that is in the processor's
-cache. So it needs no float32 copy of a message, and reads each value from memory once.
+the model. With lazy vectors, it does all three steps on one piece before the next. So it needs no
+float32 copy of a message, and reads each value from memory once.
 
 A piece has the shape [k] for one peer, or [n, k] if n simulated peers are stacked. It may be a view
 of a model or of a network buffer, so its reader must not change it.
@@ -25,8 +25,8 @@ PIECE_VALUES = 1 << 15
 
 
 class Vector(Protocol):
-    """A tensor, or one of the lazy classes below. Indexing works only for one peer's vector; `read`
-    also works for stacked peers.
+    """A tensor, or one of the lazy classes below. For stacked peers, use `read`: indexing their
+    tensor would select peers, and not values.
     """
 
     def __getitem__(self, part: slice) -> Tensor:
@@ -59,7 +59,7 @@ class Computed:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """The concatenation of vectors. `links` has (size, vector) for each."""
+    """The concatenation of vectors. `links` has (length, vector) for each, in order."""
 
     links: Sequence[tuple[int, Vector]]
 
@@ -99,7 +99,7 @@ class WeightedSum:
 
 
 def first_row(vector: Vector) -> Vector:
-    """Return the first peer's vector of stacked ones."""
+    """Of the vectors of stacked peers, return that of the first peer."""
     return vector[0] if isinstance(vector, Tensor) else Computed(lambda part: vector[part][0])
 
 
@@ -107,7 +107,7 @@ def first_row(vector: Vector) -> Vector:
 def write(vector: Vector, out: Tensor) -> Tensor:
     """Fill `out` with the first values of a vector, and return it."""
     for part in pieces(0, out.shape[-1]):
-        if isinstance(vector, WeightedSum):
+        if isinstance(vector, WeightedSum):  # it computes in `out`, which saves a copy
             vector.write(part, out[part])
         else:
             out[..., part] = read(vector, part)
@@ -118,7 +118,7 @@ def dense(vector: Vector, size: int) -> Tensor:
     """Return all `size` values as a tensor. A vector that is a tensor already is not copied."""
     if isinstance(vector, Tensor):
         return vector
-    first = vector[slice(0, 1)]
+    first = vector[slice(0, 1)]  # shows the dtype, the device and the number of peers
     return write(vector, first.new_empty((*first.shape[:-1], size)))
 
 

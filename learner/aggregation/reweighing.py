@@ -27,7 +27,7 @@ class Neighbourhood:
 
     @property
     def liars(self) -> int:
-        """b, the maximum number of Byzantine neighbours."""
+        """The b of the formulas."""
         return self.settings.liars
 
     @property
@@ -91,8 +91,8 @@ def remove_then_clip(neighbours: Neighbourhood) -> list[float]:
 def balance(neighbours: Neighbourhood) -> list[float]:
     """BALANCE: accept neighbours with ‖x_j − x_i‖ ≤ γ·exp(−κ·t/T)·‖x_i‖ and give them the total
     weight 1 − α, independent of W; without any, the own model is kept (Fang, Zhang, Hairi,
-    Khanduri, Liu, Lu, Liu & Gong, "Byzantine-robust decentralized federated learning", CCS 2024). b
-    is not used."""
+    Khanduri, Liu, Lu, Liu & Gong, "Byzantine-robust decentralized federated learning", CCS 2024).
+    The settings give γ, κ and α; b is not used."""
     robust = neighbours.settings
     bound = robust.gamma * math.exp(-robust.kappa * neighbours.progress) * neighbours.own_norm
     accepted = [distance <= bound for distance in neighbours.distances]
@@ -101,7 +101,9 @@ def balance(neighbours: Neighbourhood) -> list[float]:
 
 
 def _radius(neighbours: Neighbourhood) -> float:
-    """τ of `clipped_gossip`; 0 with b neighbours or fewer."""
+    """τ of `clipped_gossip`. It is 0 if no neighbour is near, because all may be Byzantine. It is
+    infinite if δ is 0, as for b = 0, so that nothing is clipped.
+    """
     near = neighbours.near
     if not near:
         return 0.0
@@ -114,7 +116,7 @@ def _clipped(neighbours: Neighbourhood, radius: float, chosen: Sequence[int]) ->
     """Return weights that clip each `chosen` neighbour's difference to `radius`; others get 0."""
     clipped = [0.0] * len(neighbours.weights)
     for j in chosen:
-        if math.isinf(neighbours.distances[j]):
+        if math.isinf(neighbours.distances[j]):  # weight 0, also with an infinite radius
             continue
         far = neighbours.distances[j] > radius
         clipped[j] = neighbours.weights[j] * (radius / neighbours.distances[j] if far else 1.0)

@@ -1,13 +1,13 @@
 """Runs the built-in trainer's rounds by the clock (`training.round_s`), for one peer.
 
-A fast peer takes more local steps in a round than a slow peer. So each peer scales its update to
-the effective steps (`learner.job.pace`). Scaling afterwards is exact only for small learning rates.
-So the clock predicts the scale, and applies a part of it in advance, as the factor `lr_share` on
-the learning rate.
+A fast peer takes more steps in a round than a slow one. So each peer multiplies its update by a
+*scale*, about effective steps / own steps. Scaling afterwards is exact only for small learning
+rates. So the clock predicts the scale, and applies some or all of it in advance, as the factor
+`lr_share` on the learning rate.
 
 Rules kept here:
 - a round has at least one step, and takes a further step if that is expected to end in time;
-- a round that is resumed from a checkpoint has the rest of its time, and all its steps are scaled;
+- a round resumed from a checkpoint gets its remaining time, and its earlier steps are scaled too;
 - buffers, such as BatchNorm statistics, are not a sum of steps, so they are not scaled.
 """
 
@@ -30,9 +30,10 @@ from learner.training.trainer import Trainer
 class RoundClock:
     """Ends a round's steps when its time is over, and scales its update.
 
-    The caller sets `effective` before each round. It is 0 if the peers' speeds are not known, and
-    then nothing is scaled. After the round, `counted` is the number of steps that the round counts
-    as, and `scale` is the total factor that was applied.
+    For each round, the caller sets `effective` to the effective steps, iterates over `steps`, and
+    calls `normalise`. Then `counted` is the number of steps to which the update was scaled, and
+    `scale` is the total factor. While the peers' paces are unknown, `effective` is 0, and the
+    update keeps its own number of steps.
     """
 
     def __init__(self, trainer: LocalTraining, job: Job, worked_s: Callable[[], float]) -> None:
@@ -58,7 +59,7 @@ class RoundClock:
     def steps(self) -> Iterator[None]:
         """Yields once for each step that the caller has to take."""
         trainer = self._trainer
-        limit_s = self._job.training.round_s * (1 + 1e-9)
+        limit_s = self._job.training.round_s * (1 + 1e-9)  # a rounding error must not cost a step
         is_resumed = trainer.steps_done > 0  # `steps_done` counts the steps of this round
         if not is_resumed:
             self._start = trainer.x.to(CPU, copy=True)
@@ -71,8 +72,8 @@ class RoundClock:
             self._elapsed_s = earlier_s + self._worked_s()
             done = trainer.steps_done
             would_end_late = self._elapsed_s * (done + 1) / done > limit_s
-            # A resumed round without a start was saved after its steps were scaled. It has taken
-            # the one step above only to have a loss to report.
+            # A resumed round without `_start` was saved after `normalise`. It has taken the one
+            # step above only to have a loss to report.
             was_complete = self._start is None
             if would_end_late or was_complete or done >= pace.MAX_STEPS:
                 return
@@ -80,10 +81,11 @@ class RoundClock:
     def normalise(self, momentum: Tensor | None = None) -> None:
         """Scale the round's update to the effective number of steps.
 
-        If the `momentum` is reset in each round, pass its initial value, float32 [1, d].
+        An algorithm that sets the optimizer's momentum anew in each round, as qg-dsgdm does, passes
+        that initial `momentum`, float32 [1, d].
         """
         trainer = self._trainer
-        beta = self._job.restarted_momentum  # 0 if the momentum is kept from round to round
+        beta = self._job.restarted_momentum  # that momentum's factor; 0 for other algorithms
         start = self._start
         done = trainer.steps_done
         share = self._lr_share
@@ -98,16 +100,16 @@ class RoundClock:
         # The learning rate has already applied the factor `share`.
         scaled = start.lerp(trainer.x.cpu(), self.scale / share)
         if momentum is not None:
-            # `scale` fits the move that the gradients cause. The steps also move along the initial
-            # momentum, by `carried(k)` in k steps. Correct that move to what `counted` steps give,
-            # so that it is equal at all peers.
+            # `scale` is right for the move that the gradients cause. The steps also move along the
+            # initial momentum, by `carried(k)` in k steps. Correct that move to what `counted`
+            # steps give, so that it is equal at all peers.
             missing = pace.carried(self.counted, beta) - self.scale * pace.carried(done, beta)
             scaled -= trainer.lr * missing * momentum.cpu()
-        trained = trainer.layout.trained
+        trained = trainer.layout.trained  # the number of values before the buffers
         trainer.put(scaled[:, :trained], (slice(0, trained),))
 
     def state(self) -> State:
-        """Return the state that a round in progress needs to resume. These tensors never change."""
+        """Return what a round in progress needs to resume. No tensor in it is changed later."""
         if self._start is None:
             return {}
         time_and_share = torch.tensor([self._elapsed_s, self._lr_share], dtype=torch.float64)

@@ -2,8 +2,8 @@
 
 A tensor's correction is multiplied by its *gain*, which is high if the last two corrections agree.
 
-The momentum is multiplied by *beta*, the lowest of three limits. Each comes from a test of the
-whole model. The loss falls along a move if the move opposes the mean gradient.
+The momentum is the model's last move. It is multiplied by *beta*, the lowest of three limits, which
+test the whole model. The loss falls along a move if the move opposes the peers' mean gradient.
 - *Descent.* This limit begins at zero. It rises if the loss falls along the model's last move, or
   along its way over many rounds. So a learning rate that is too high gets little momentum.
 - *Arrival.* Near an optimum, the mean gradient shrinks. This limit is its squared norm over that of
@@ -28,13 +28,13 @@ from torch import Tensor
 from learner.algorithms.base import Memory
 
 MAX_GAIN = 0.7
-BACK_OFF = 0.5  # what remains of the retreat limit after a retreat
+BACK_OFF = 0.5  # the factor on the retreat limit after a retreat
 MAX_BETA = 0.8
 # The most by which the descent limit of beta rises and falls in a round. It falls slowly, because
 # even with just the right momentum the loss rises slightly along a move.
 DESCENT_RISE = 0.75
 DESCENT_FALL = 0.1
-# The `_opposition` above which the model retreats. Noise seldom reaches it.
+# A round is a retreat if `retreat` in `judge_model`, from −1 to 1, exceeds this. Noise seldom does.
 RETREAT = 0.25
 # The retreat limit of beta rises by this amount in each round without a retreat. That is
 # slow, because a model that circles retreats only in a part of each circle.
@@ -48,6 +48,7 @@ class Gains:
     """Compares each tensor's next correction with its last one, piece by piece."""
 
     def __init__(self, sizes: Sequence[int], peers: int) -> None:
+        """`sizes` has the number of values of each tensor, in the order of the flat vector."""
         self._ends = list(accumulate(sizes))
         # ⟨next, last⟩, ‖next‖² and ‖last‖², [3, n, tensors].
         self.sums = torch.zeros(3, peers, len(sizes))
@@ -62,7 +63,7 @@ class Gains:
             start = stop
 
     def add(self, part: slice, last: Tensor, following: Tensor) -> None:
-        """Add a piece of both corrections, [n, k]."""
+        """Add a piece, [n, k], of the `last` correction and of the next one, `following`."""
         products = following * last, following.square(), last.square()
         for tensor, values in self.tensors_in(part):
             self.sums[:, :, tensor] += torch.stack([each[:, values].sum(1) for each in products])
@@ -84,15 +85,15 @@ class Verdict:
     """The result of the tests of the whole model."""
 
     beta: Tensor  # [n, 1]
-    cosine: Tensor  # of the last two mean gradients, or 0; [n]
+    cosine: Tensor  # between this round's mean gradient and the last one; 0 at first. [n]
     memory: Memory  # what the next round's tests need
 
 
 def judge_model(
     memory: Memory, *, start: Tensor, momentum: Tensor, mean_gradient: Tensor
 ) -> Verdict:
-    """Run the tests on a sample of the weights; each tensor is [n, s]. `start` and `momentum` are
-    the weights and the momentum at the beginning of the round.
+    """Compute beta from s sampled weights; each tensor is [n, s]. `start` and `momentum` are the
+    weights and the momentum at the beginning of the round.
     """
 
     def last(name: str, default: Tensor) -> Tensor:
@@ -111,7 +112,7 @@ def judge_model(
     last_gradient = last("mean_gradient", mean_gradient)
     arrival_limit = _ratio(mean_gradient, last_gradient).square()
 
-    # A retreat counts only if the previous round had one too.
+    # The limit is lowered only if the previous round was a retreat too.
     is_retreating = torch.minimum(retreat, last("retreat", retreat)) > RETREAT
     retreat_limit = last("beta_limit", torch.tensor(MAX_BETA))
     retreat_limit = torch.where(is_retreating, BACK_OFF * retreat_limit, retreat_limit + RECOVERY)
@@ -131,7 +132,7 @@ def judge_model(
 
 
 def _ratio(values: Tensor, others: Tensor) -> Tensor:
-    """Divide the norms of the rows, [n, 1]; at most 1, and 0 for zeros."""
+    """Return min(1, ‖values‖ / ‖others‖) for each row, [n, 1]; 0 if both norms are 0."""
     ratio: Tensor = values.norm(dim=1, keepdim=True) / others.norm(dim=1, keepdim=True)
     return ratio.nan_to_num(0).clamp(max=1)
 

@@ -1,4 +1,4 @@
-"""Gradient tracking: each peer has a tracker, s or y, an estimate of all peers' mean gradient.
+"""Gradient tracking: each peer mixes a tracker beside its model. The papers call it s or y.
 
 Invariant: the sum of all trackers equals the sum of all gradients. It needs a doubly stochastic W
 and a fixed set of peers. When a peer joins or leaves, all peers reset their trackers (`restart`).
@@ -16,9 +16,12 @@ from learner.algorithms.base import Algorithm
 class GradientTracking(Algorithm):
     """x⁺ = Wx − ηs, s⁺ = Ws + g(x⁺) − g, with s and g initially 0, as in NVFlare's GT (Di Lorenzo
     & Scutari, "NEXT", 2016; Qu & Li, "Harnessing smoothness to accelerate distributed
-    optimization", IEEE TCNS 2018)."""
+    optimization", IEEE TCNS 2018).
 
-    exchanged = ("model", "tracker")
+    `local` returns the message [x, s] before the exchange, and `mix` gets [Wx, Ws] after it.
+    """
+
+    exchanged = ("model", "tracker")  # the vectors in a message
 
     def local(self, round: int) -> Tensor:
         self.memory.setdefault("tracker", self.zeros())
@@ -27,8 +30,8 @@ class GradientTracking(Algorithm):
 
     def mix(self, mixed: Tensor) -> None:
         models, trackers = self.split(mixed)
-        self.trainer.put(models - self.trainer.lr * self.direction())
-        gradients = self.trainer.gradients()
+        self.trainer.put(models - self.trainer.lr * self.direction())  # replaces x by x⁺
+        gradients = self.trainer.gradients()  # g(x⁺), on the next batch
         self.memory = {
             **self.memory,
             "tracker": trackers + gradients - self.memory["gradient"],
@@ -36,14 +39,15 @@ class GradientTracking(Algorithm):
         }
 
     def direction(self) -> Tensor:
-        """The descent direction, float32 [n, d]."""
+        """The vector that a step multiplies by η and subtracts, float32 [n, d]."""
         return self.memory["tracker"]
 
 
 class GTAdam(GradientTracking):
     """Gradient tracking whose steps are Adam's on the tracker: m = β₁m + (1−β₁)s,
     v = min(β₂v + (1−β₂)s², G), x⁺ = Wx − ηm/√(v+ε), s⁺ = Ws + g(x⁺) − g, without bias correction
-    (Carnevale, Farina, Notarnicola & Notarstefano, "GTAdam", IEEE TCNS 2023, Algorithm 1)."""
+    (Carnevale, Farina, Notarnicola & Notarstefano, "GTAdam", IEEE TCNS 2023, Algorithm 1).
+    Here m and v are Adam's moments, `mean` and `square`, and G is the setting `cap`."""
 
     def direction(self) -> Tensor:
         options = self.settings.algorithm
@@ -58,7 +62,7 @@ class GTAdam(GradientTracking):
         return mean / (square + options.epsilon).sqrt()
 
     def restart(self) -> None:
-        """Reset the trackers and keep Adam's moment estimates."""
+        """Keep Adam's moments, which are no part of the invariant, and reset the rest."""
         kept = ("mean", "square")
         self.memory = {name: self.memory[name] for name in kept if name in self.memory}
 
@@ -104,20 +108,20 @@ class GTNSGDm(Algorithm):
             return self._track(tracker)
         norms = torch.linalg.vector_norm(tracker, dim=1, keepdim=True)
         step = tracker / norms.clamp_min(torch.finfo(torch.float32).tiny)
+        # "turn" tells `mix` what this round has sent: 0 for the model, and 1 for the tracker.
         self.memory = {**self.memory, "turn": norms.new_zeros(len(norms), 1)}
         sent: Tensor = self.x - self.trainer.lr * step
         return sent
 
     def mix(self, mixed: Tensor) -> None:
-        # "turn" is 1 if this round's message was the tracker, and 0 if it was the model.
         if bool(self.memory["turn"][0]):
             self.memory = {**self.memory, "tracker": mixed}
         else:
             self.trainer.put(mixed)
 
     def models(self, messages: Tensor) -> Tensor:
-        """Return the vectors from which the distance between the peers is measured. In odd rounds
-        these are the trackers, because no models are sent.
+        """Return the vectors for the consensus distance. In odd rounds these are the trackers,
+        because no models are sent.
         """
         return messages
 
