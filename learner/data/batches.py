@@ -1,7 +1,7 @@
 """Iterators that give one peer's trainer the sample indices of each batch.
 
-`Batches` can be saved in a checkpoint and restored. `SecretBatches` is for secure aggregation. Both
-have `copy`, with which `read_ahead` looks at the coming batches.
+Their `state` goes into checkpoints. A `copy` tells the module `read_ahead` which samples to read
+from disk before the trainer needs them.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Batches:
             self._begin(self._new_order(), 0)
             self.epoch += 1
         end = self._position + self._size
-        if self._size > 1 and end == self._samples - 1:
+        if self._size > 1 and end == self._samples - 1:  # a single sample would remain
             end += 1
         batch = self._order[self._position : end]
         self._position = min(end, self._samples)
@@ -96,8 +96,8 @@ class Batches:
 
 
 class SecretBatches(Batches):
-    """Batches in a secret order, which no other peer can know or repeat. It is never stored: a
-    resumed learner begins a new epoch."""
+    """Batches in a secret order, for secure aggregation: with an order from the job's seed, an
+    update would repeat. The order is never stored, so a resumed learner begins a new epoch."""
 
     def __init__(
         self,
@@ -110,8 +110,8 @@ class SecretBatches(Batches):
         super().__init__(samples, batch_size, torch.Generator())
         self._uniform = uniform
         self._is_copy = orders is not None
-        # The order of each epoch. A secret order cannot be drawn twice, so this object shares the
-        # dictionary with its copies, which read ahead. Only the original removes entries.
+        # The orders of coming epochs. A copy cannot draw the same secret order as the original, so
+        # they share this dictionary. The original removes an order when it begins that epoch.
         self._orders: dict[int, Tensor] = {} if orders is None else orders
 
     def copy(self) -> SecretBatches:
@@ -121,12 +121,11 @@ class SecretBatches(Batches):
         return twin
 
     def state(self) -> dict[str, Tensor]:
-        """Return only the epoch, so that augmentation does not repeat after a restart."""
+        """Return only the epoch. It seeds the augmentation, which must not repeat either."""
         return {"epoch": torch.tensor([self.epoch])}
 
     def restore(self, state: dict[str, Tensor]) -> None:
-        """Restore only the epoch. It never decreases."""
-        self.epoch = max(self.epoch, int(state["epoch"]))
+        self.epoch = max(self.epoch, int(state["epoch"]))  # an older state must not repeat an epoch
 
     def _new_order(self) -> Tensor:
         if self.epoch not in self._orders:

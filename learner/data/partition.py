@@ -8,8 +8,7 @@ Rules kept here:
 - only training samples are dealt out, so no part has a held-out one;
 - no part is empty: impossible partitions are refused with advice.
 
-`gossipd.splits` and `splits` have the kinds of partition; docs/programming/laboratory.md describes
-them.
+A partition's *kind*, such as "dirichlet", selects the function in RULES that deals out the samples.
 """
 
 from __future__ import annotations
@@ -74,7 +73,7 @@ def parts_of(dataset: Dataset, partition: job.Partition, seed: int) -> list[Long
     if the partition assigns classes to parts and a group has several classes. Then groups are
     ignored.
     """
-    labels = dataset.strata
+    labels = dataset.strata  # the classes; all 0 if the task has none
     if not dataset.grouped_by or dataset.train_groups is None or partition.kind == "none":
         return split(labels, partition, seed)
     # Number the groups in the order of the data, because some kinds of partition follow that order.
@@ -84,7 +83,8 @@ def parts_of(dataset: Dataset, partition: job.Partition, seed: int) -> list[Long
     )
     group_of_record = numpy.argsort(numpy.argsort(first_records))[sorted_group]
     group_count = len(first_records)
-    # Give each group one class, so that `split` can treat the groups like samples.
+    # Give each group the rarest class among its records, so that `split` can treat the groups like
+    # samples. Only `Units.classes` is needed, so any numbers can stand in for the units' keys.
     group_classes = torch.from_numpy(
         Units(first_records.astype(numpy.uint64), group_of_record).classes(labels.numpy())
     )
@@ -111,8 +111,8 @@ def parts_of(dataset: Dataset, partition: job.Partition, seed: int) -> list[Long
 def take(dataset: Dataset, partition: job.Partition, part: int, seed: int) -> Dataset:
     """`dataset` with only the training samples of `part`, and all test samples.
 
-    With kind none every part has all samples. Raises LearnerError (job) for a part that does not
-    exist, and the errors of `split`.
+    With the kind "none", every part has all samples. Raises LearnerError (job) for a part that does
+    not exist, and the errors of `split`.
     """
     if part < 0 or (partition.kind != "none" and part >= partition.parts):
         raise LearnerError(
@@ -123,7 +123,8 @@ def take(dataset: Dataset, partition: job.Partition, part: int, seed: int) -> Da
         return dataset
     chosen = parts_of(dataset, partition, seed)[part]
     if partition.overlap and dataset.train_groups is None:
-        # Copies of a record are one group, so that cross-validation keeps them in one fold.
+        # The part may have a record several times. Make each record a group, so that
+        # cross-validation keeps its copies in one fold.
         dataset = replace(dataset, train_groups=torch.arange(len(dataset.y_train)))
     return dataset.only(chosen)
 
@@ -156,4 +157,5 @@ def _refuse_empty_parts(parts: list[Tensor], partition: job.Partition) -> None:
 
 
 def _indices(part: Tensor) -> LongTensor:
+    """Sort a part's indices, and declare their type."""
     return part.sort().values  # type: ignore[return-value]

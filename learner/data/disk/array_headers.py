@@ -32,10 +32,11 @@ from learner.errors import LearnerError
 ARRAY_BYTES = 1 << 30
 ARRAY_EXPANSION = 500
 FLOAT_BYTES = 4
-HEADER_BYTES = 1 << 14  # numpy refuses headers above 10,000
+HEADER_BYTES = 1 << 14  # enough for any header: numpy refuses those above 10,000 bytes
 # The entries with the inputs. If uncompressed, they can be mapped into memory instead of read.
 MAY_STAY_ON_DISK = ("x.npy", "x_test.npy")
-# zipfile raises RuntimeError for a password, and for methods of compression that it lacks.
+# What zipfile and numpy raise for a damaged file. zipfile raises RuntimeError for a password, and
+# for methods of compression that it lacks.
 OF_ZIP = (OSError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error)
 OF_NUMPY = (ValueError, AttributeError, TypeError, OverflowError, SyntaxError, tokenize.TokenError)
 DAMAGED = OF_ZIP + OF_NUMPY
@@ -58,8 +59,8 @@ class Header:
 
     @property
     def memory_bytes(self) -> int:
-        """The least memory that the array takes once it is converted. An axis of length 0 counts as
-        1, because even empty rows are processed one by one.
+        """The least memory that the array takes as float32, or in its own wider dtype. An axis of
+        length 0 counts as 1, because even empty rows are processed one by one.
         """
         values = math.prod(max(size, 1) for size in self.shape)
         return values * max(self.dtype.itemsize, FLOAT_BYTES)
@@ -99,12 +100,13 @@ def checked(path: Path) -> dict[str, Header]:
                 needed += entry.file_size  # numpy reads it as bytes
                 continue
             headers[entry.filename.removesuffix(".npy")] = header
+            # An empty array can claim any number of rows in a tiny file, so it always counts.
             is_on_disk = header.may_stay_on_disk and 0 not in header.shape
             needed += 0 if is_on_disk else header.memory_bytes
     if needed > (allowed := max(ARRAY_BYTES, ARRAY_EXPANSION * size)):
         limit = f"the limit for a file of {amount(size)} is {amount(allowed)}"
         raise _too_large(path, f"need {amount(needed)} of memory, and {limit}")
-    if shortage := beyond_memory(needed):
+    if shortage := beyond_memory(needed):  # a text, if this machine has too little memory
         raise _too_large(path, f"need {shortage}")
     return headers
 
@@ -118,7 +120,7 @@ def _header(archive: zipfile.ZipFile, entry: zipfile.ZipInfo, archive_bytes: int
         raise ValueError(f"{entry.filename} is compressed in another way than numpy's")
     with archive.open(entry) as file:
         start = io.BytesIO(file.read(HEADER_BYTES))
-    # The inputs must be arrays: for them, `read_magic` raises the error.
+    # Other entries may be any file. If the inputs are no array, `read_magic` raises the error.
     if not start.getvalue().startswith(npy.MAGIC_PREFIX) and entry.filename not in MAY_STAY_ON_DISK:
         return None
     version = npy.read_magic(start)
@@ -132,6 +134,7 @@ def _header(archive: zipfile.ZipFile, entry: zipfile.ZipInfo, archive_bytes: int
     claimed_bytes = math.prod(shape) * dtype.itemsize
     if min(shape, default=0) < 0:
         raise ValueError(f"{entry.filename} has the shape {shape}")
+    # An array of objects is pickled, so its shape does not give its bytes.
     if claimed_bytes > stored_bytes and not dtype.hasobject:
         raise ValueError(
             f"{entry.filename} claims {amount(claimed_bytes)} and has {amount(stored_bytes)}"

@@ -5,8 +5,8 @@
 Rules kept here:
 - inputs become float32 [n, features] or [n, channels, height, width]; images without a channel axis
   get one; uint8 values are pixels and are scaled to [0, 1];
-- from version 2 of the preparation on, images of integers up to 255 count as pixels in any dtype,
-  and images with the channels last are transposed;
+- from the preparation AS_SEEN on, images of integers up to 255 count as pixels in any dtype, and
+  images with the channels last are transposed;
 - unusable values (NaN, labels that are not class numbers, wrong shapes) are refused with the
   reason.
 """
@@ -25,14 +25,13 @@ from gossipd.tasks import Task
 from learner.errors import LearnerError
 
 CHANNELS = (1, 3, 4)  # the usual numbers of channels: grey, RGB, RGBA
-MAX_CODE = 15  # integers up to this are taken for codes, not for pixels
+# If no value is above this, the values are taken for codes, as of the pieces on a game board.
+MAX_CODE = 15
 
 
 def have_pixels(values: Any, source: str) -> bool:
     """Whether images [n, …] hold pixel values (whole numbers up to 255) in another type than uint8.
-
-    If no value is above MAX_CODE, the values are taken for codes, such as those of the pieces on
-    a game board. Raises LearnerError (data).
+    Raises LearnerError (data).
     """
     if _is_reader(values):  # it has decided this itself
         return bool(getattr(values, "have_pixels", False))
@@ -144,6 +143,6 @@ def _tensor(values: Any, source: str, name: str) -> Tensor:
     if array.dtype.kind not in "biuf":
         raise LearnerError("data", f"{source}: {name} must be numbers, not {array.dtype}")
     if array.dtype.kind == "u" and array.dtype != numpy.uint8:
-        array = array.astype(numpy.int64)
+        array = array.astype(numpy.int64)  # torch hardly supports the wider unsigned types
     # A copy, because the tensor needs writable, native-endian memory of its own.
     return torch.from_numpy(array.astype(array.dtype.newbyteorder("="), order="C"))

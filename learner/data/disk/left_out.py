@@ -1,9 +1,9 @@
 """Counts the unused files in a folder of pictures, and tells the owner why and what to do.
 
-`listing` adds each file with a *reason*, one of the messages below.
+The caller adds each file with a *reason*, one of the messages below.
 
-The resulting notes go into logs and reports. A file's name may contain a patient's id, so only
-`with_names` and `reasons` show names, for the owner's terminal.
+A file's name may contain a patient's id. So `notes`, which go into logs and reports, have no names.
+`with_names` and `reasons` have some, for the owner's terminal.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ BESIDE_CLASSES = Message(
 BESIDE_SPLIT_FOLDERS = Message(
     "pictures beside the folders for training and tests", "move them into one of these"
 )
+# Reasons for symbolic links. With OTHER_CLASS, the pictures are used where they were found first.
 TWICE = Message("a link to pictures that are used already", "nothing to do")
 OTHER_CLASS = Message(
     "a link to pictures of another class or part, where they count", "remove the wrong one"
@@ -54,7 +55,7 @@ UNKNOWN = Message(
 )
 SCRIPT = "a training script (gossipd manual scripts)"
 USE_SCRIPT = Remedy(f"read them with {SCRIPT}", page="they need a training script")
-# Reasons for formats that only the owner's own training script can read, with their extensions.
+# Reasons for formats that only the owner's own training script can read, with their endings.
 FOR_SCRIPTS = {
     Message(
         "volumes or whole slides",
@@ -70,7 +71,7 @@ FOR_SCRIPTS = {
         ".wav .flac .mp3 .ogg .opus .m4a .aac .aif .aiff .edf .hea"
     ),
 }
-# Each reason, with the file extensions to which it applies.
+# All reasons that follow from a file's ending.
 BY_SUFFIX = {
     Message("raw camera files", "export them as JPEG or TIFF"): (
         ".dng .cr2 .cr3 .crw .nef .nrw .arw .raf .orf .rw2 .pef .srw .3fr .iiq .raw"
@@ -94,6 +95,7 @@ class LeftOut:
     """Counts of the files, folders and symbolic links that are not used, by the reason."""
 
     def __init__(self) -> None:
+        # The number of paths, and the first few, by (what, verdict, reason) as in `add`.
         self._counts = Counter[tuple[str, str, Message]]()
         self._first: dict[tuple[str, str, Message], list[Path]] = {}
 
@@ -121,7 +123,9 @@ class LeftOut:
         return lines
 
     def reasons(self, folder: Path) -> Iterator[tuple[str, str, Message, int]]:
-        """Yield (what, verdict, the reason with example paths, count), the most frequent first."""
+        """Like `with_names`, for a caller that words the lines itself. Yield (what, verdict, the
+        reason with example paths, count).
+        """
         for key, count in self._counts.most_common():
             what, verdict, reason = key
             yield what, verdict, suffixed(reason, f" ({self._names(key, folder)})"), count

@@ -1,8 +1,8 @@
 """Finds each patient's pictures, so that they are not split between training and evaluation.
 
-The id of such a group of records comes from a DICOM header, or from the path by a pattern in
-`data.groups`, such as "{group}/*" (`learner.job.name_patterns`). This module can also guess such a
-pattern. No id appears in a note for the owner.
+A group's id comes from a DICOM header, or from the path by a pattern in `data.groups`. In a pattern
+such as "{group}/*", {group} (GROUP) matches the id, and * any text. This module can also guess a
+pattern. No id appears in a note.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Proposal:
 
     @property
     def setting(self) -> str:
-        """As it stands in a job."""
+        """The line to write into a job's section [data]."""
         return f"groups = {toml_value([self.pattern])}"
 
     def __str__(self) -> str:
@@ -59,6 +59,7 @@ def proposal(classes: Sequence[Sequence[PurePath]]) -> Proposal | None:
     `classes` has for each class the paths below its folder. Ids must repeat within a class. A
     repeat across classes proves nothing, because each class may number its files from 1.
     """
+    # Adding 2 leaves room for a repeat in each class, however many classes there are.
     sample = [paths[: TRIED // len(classes) + 2] for paths in classes]
     for pattern in PATTERNS:
         # A quick test on the sample: most pictures must have an id, and some id must repeat.
@@ -91,9 +92,9 @@ def groups_of(
 ) -> Groups:
     """Find the group of each picture, from its path below the class folder and its DICOM header.
 
-    The id is the PatientID; if there is none, the match of the `patterns`; and if there is none
-    either, the id of the examination. If no PatientID occurs twice, these ids may be random, and
-    the patterns are preferred.
+    A picture gets the first id that it has: its PatientID, the match of the `patterns`, or the id
+    of its examination. If no PatientID occurs twice, these may be random, so the patterns come
+    first. `headers` has None for a picture that is no DICOM file.
     """
     pattern_ids = ids_in(paths, patterns) if patterns else [""] * len(paths)
     # DICOM calls an examination a "study".
@@ -134,15 +135,15 @@ def groups_of(
 
 
 def telling(ids: Sequence[str]) -> list[str]:
-    """Keep the ids that tell patients apart. Placeholders such as "anonymous" become ''. If fewer
-    than two different ids remain, all do."""
+    """Keep the ids that tell patients apart. Placeholders such as "anonymous" become ''. If all the
+    remaining ids are equal, they become '' too."""
     cleaned = ["" if NO_ID.fullmatch(text.strip()) else text.strip() for text in ids]
     return cleaned if len(set(cleaned) - {""}) > 1 else [""] * len(cleaned)
 
 
 def _ids(classes: Sequence[Sequence[PurePath]], pattern: str) -> list[tuple[int, str]]:
     """Return the class and the id of each picture that has one. A subfolder's name is always an id,
-    and a part of a file's name only if it has a digit.
+    and a part of a file's name only if it has a digit, unlike "left" or "scan".
     """
     return [
         (label, group_id)

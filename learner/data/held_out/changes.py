@@ -45,15 +45,15 @@ def recognised(records: Records, history: History) -> Recognised:
     # These masks and `is_deleted` are over the history's records, all others over the current ones.
     was_trained = history.sides == TRAINING
     was_held = history.sides == HELD_OUT
-    # Number equal keys: if the owner has corrected one of two copies, one must count as deleted.
+    # `numbered` makes the keys of equal records different. If the owner has corrected one of two
+    # copies, one must count as deleted.
     is_deleted = ~among(digests.numbered(history.keys), digests.numbered(records.keys))
 
-    # 1. By key: the records that have not changed.
     trained = among(records.keys, trained_keys(history))
     held = among(records.keys, history.keys[was_held])
     is_new = ~(trained | held)
 
-    # 2. By partial hash: a new record may be the corrected form of a deleted one.
+    # A new record that is the corrected form of a deleted one takes its side.
     if is_deleted.any() and is_new.any():
         for old_hashes, new_hashes in _partial_hashes(records, history):
             is_traceable = is_deleted & _identifies_one_record(old_hashes, history.keys)
@@ -62,8 +62,8 @@ def recognised(records: Records, history: History) -> Recognised:
             was_corrected = is_traceable & among(old_hashes, new_hashes[is_new])
             is_deleted &= ~was_corrected
 
-    # 3. By group. A deleted record is not lost if its group is still there, because its corrected
-    # form would stay on that group's side.
+    # A deleted record is not lost if its group is still there, because its corrected form would
+    # stay on that group's side.
     if records.groups is not None and len(history.groups):
         trained |= among(records.groups, trained_groups(history))
         held |= among(records.groups, history.groups[was_held])
@@ -72,12 +72,14 @@ def recognised(records: Records, history: History) -> Recognised:
 
 
 def trained_keys(history: History) -> Digests:
-    """Return the keys of all records that the run has ever trained on."""
+    """Return the keys of all records that the run has ever trained on. The *former* ones are no
+    longer in training.
+    """
     return numpy.concatenate([history.former_keys, history.keys[history.sides == TRAINING]])
 
 
 def trained_groups(history: History) -> Digests:
-    """Return the hashes of all groups that the run has ever trained on."""
+    """Like `trained_keys`, for the digests of the groups' ids."""
     groups = history.groups[history.sides == TRAINING] if len(history.groups) else history.groups
     return numpy.concatenate([history.former_groups, groups])
 
@@ -100,16 +102,18 @@ def held_out_now(
     held = units.having(known.held) & ~trained
     is_new = ~(trained | held)
     if fraction < fraction_before:  # the job asks for more training records
-        # The units with the lowest draws stay held out.
+        # A unit's *draw* is a random number from its key. As in a new split, the units with the
+        # lowest draws are held out.
         indices = numpy.flatnonzero(held)
         indices = indices[numpy.argsort(drawing.draws(units.keys[indices]))]
         kept_count = max(1, round(len(indices) * fraction / fraction_before))
         held[indices[kept_count:]] = False
 
-    has_enough_held_out = held.sum() >= fraction * len(units) / 2
+    has_enough_held_out = held.sum() >= fraction * len(units) / 2  # half of what the job asks for
     if known.lost and has_enough_held_out:
         return held, ""  # all new records go to training
 
+    # Split only the new units at random; the others keep their sides.
     held_now = drawing.by_digest(
         units.keys, classes, fraction, held=held, is_free=is_new, is_private=is_private
     )

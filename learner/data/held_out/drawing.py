@@ -2,7 +2,7 @@
 
 There are two methods to hold out a given fraction:
 - `by_digest` decides by each unit's key, so the result does not depend on the order of the data;
-- `stratified_holdout` decides by row number and seed, as versions 1 and 2 of the preparation do.
+- `by_position` decides by row number and seed, for the preparations before BY_RECORD.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SALT = 4  # makes this hash independent of other hashes of the same keys
 
 
 def draws(keys: Digests) -> Digests:
-    """Return a random number for each unit; the units with the lowest are held out.
+    """Hash each unit's key to a random number, its *draw*. The units with the lowest are held out.
 
     The job's seed is not used. So all jobs hold out the same records, and one job can continue with
     the model of another.
@@ -42,12 +42,11 @@ def by_digest(
 ) -> Mask:
     """Return the mask of the held-out units. Each unit is held out with the probability `fraction`.
 
-    If `held` and `is_free` are given, only the units in `is_free` are drawn; the others keep their
-    value in `held`.
+    `classes` has each unit's class. To extend an earlier split `held`, pass the mask `is_free` of
+    the units whose side is still open.
 
-    The draw is corrected only if a class gets less than half or more than twice that fraction, or
-    has nothing left to train on. With differential privacy (`is_private`), it is never corrected,
-    because one more record must not move any other record.
+    Units then change sides if a class has too few or too many held out (`_bounds`). In a private
+    job they never do, because one more record must not move any other record.
     """
     drawn = draws(keys)
     # The draws are uniform between 0 and 2**64.
@@ -69,7 +68,7 @@ def by_digest(
         moved = (
             places[: minimum[label] - held_counts[label]]
             if has_too_few
-            else places[maximum[label] - held_counts[label] :]  # a negative index
+            else places[maximum[label] - held_counts[label] :]  # counted from the end
         )
         is_held[moved] = has_too_few
     return is_held
@@ -96,12 +95,12 @@ def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
     Each class keeps at least one training sample. Raises LearnerError (data) if nothing can be held
     out.
     """
-    # 1. Decide how many samples of each class are held out (its *quota*).
+    # A class's *quota* is its number of held-out samples.
     counts = torch.bincount(labels).double()
     unrounded_quota = counts * share
     quota = torch.minimum(unrounded_quota.floor(), (counts - 1).clamp_min(0)).long()
-    wanted = math.ceil(len(labels) * share - 1e-9)
-    # Rounding down leaves some samples over: one more for each of the largest remainders.
+    wanted = math.ceil(len(labels) * share - 1e-9)  # a rounding error must not add a sample
+    # The quotas were rounded down, so the classes with the largest remainders get one more.
     by_remainder = torch.argsort(
         unrounded_quota - unrounded_quota.floor(), descending=True, stable=True
     )
@@ -110,7 +109,7 @@ def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
             quota[label] += 1
     if not int(quota.sum()):
         raise too_few(len(labels), "samples")
-    # 2. Shuffle all samples, and take the first `quota` samples of each class.
+    # `seeds.SHARED` gives all peers the same order, and so the same split of a shared data set.
     generator = seeds.generator(seed, seeds.SHARED, "held-out samples")
     order = torch.randperm(len(labels), generator=generator).numpy()
     # The labels are converted to the smallest integer type, so that they stay in the processor's

@@ -1,6 +1,6 @@
-"""Computes the digests of the records in an array, a torch Dataset or a folder of pictures.
+"""Computes the keys of the records in an array, a torch Dataset or a folder of pictures.
 
-For tables, see `learner.data.tables.samples`.
+`Records` holds them, with the digests of group ids and of file names.
 """
 
 from __future__ import annotations
@@ -23,25 +23,26 @@ from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests, Mask
 from learner.data.held_out.records import Records, with_groups
 
-# A picture that stays on disk is identified by its size and by PIECES samples of its bytes, which
-# is quicker than reading it all.
+# The key of a picture that stays on disk comes from its file's length and from PIECES evenly spaced
+# ranges of its bytes. That is quicker than reading it all.
 PIECES = 4
 PIECE_BYTES = 1024
 READ_AT_ONCE = 1 << 22  # the most numbers that are read at once
 
 
 def of_inputs(x: Any, *, may_read: bool) -> Records:
-    """Hash the inputs x as the source gives them, so that the hashes are the same in each version
-    of the preparation. If `may_read` is false, samples on disk are not read, and are identified by
-    their positions.
+    """Compute keys from the inputs x, an array, a tensor or a reader. They are taken as the source
+    gives them, so that the keys are the same in each version of the preparation. If `may_read` is
+    false, a reader is not read, and the keys come from the records' positions.
     """
-    if isinstance(x, Tensor):
+    if isinstance(x, Tensor):  # numpy has no bfloat16
         x = (x.float() if x.dtype == torch.bfloat16 else x).numpy(force=True)
     if isinstance(x, numpy.ndarray) or not hasattr(x, "read"):
         return Records(digests.of_rows(numpy.asarray(x)))
     count = x.shape[0]
     if not may_read:
         return Records(digests.mixed(numpy.arange(count)), has_halves=False)
+    # `read_unchanged` skips the preparation. Other readers get epoch 0, which has no augmentation.
     read = getattr(x, "read_unchanged", lambda chosen: x.read(chosen, 0))
     step = max(1, READ_AT_ONCE // int(numpy.prod(x.shape[1:])))
     blocks = [
@@ -51,11 +52,11 @@ def of_inputs(x: Any, *, may_read: bool) -> Records:
 
 
 def of_dataset(dataset: Any, reader: Inputs, source: str) -> tuple[Records, tuple[str, ...]]:
-    """Hash the records of a torch Dataset. Return them, and notes for the owner.
+    """Compute the keys of a torch Dataset, whose inputs `reader` gives. Also return notes.
 
-    A record is identified by the Dataset's attribute `ids`, else by its contents. But a large
-    Dataset with the attribute `targets` is otherwise never read whole at the start. Reading it just
-    for the hashes would take long, so its records are identified by their positions.
+    Keys come from the Dataset's attribute `ids`, or else from the inputs. A large Dataset with the
+    attribute `targets` need not be read at the start, and reading it just for the keys would take
+    long. So without `ids`, its keys come from the positions.
     """
     if (own_ids := getattr(dataset, "ids", None)) is not None:
         with contextlib.suppress(ValueError):  # the attribute `ids` means something else
@@ -78,10 +79,10 @@ def grouped(records: Records, group_ids: Any) -> Records:
 def of_pictures(
     inputs: Sequence[Inputs], file_sets: Sequence[Files], groups: Groups
 ) -> tuple[Records, ...]:
-    """Hash each picture's name, and its pixels or, if it stays on disk, its bytes.
+    """Compute each picture's key, from its pixels or its file, and the digest of its name.
 
     `inputs` and `file_sets` have one entry for the training pictures, and perhaps one for the test
-    pictures. `groups.ids` has the person of every picture, in the same order.
+    pictures. `groups.ids` has the group of every picture, in the same order.
     """
     all_records = []
     ids = iter(groups.ids)
@@ -93,7 +94,7 @@ def of_pictures(
         relative_paths = ("/".join(file.parts[len(files.folder.parts) :]) for file in files.paths)
         names = digests.of_texts(map(_without_ending, relative_paths))
         records = Records(keys, names=names, has_halves=False)
-        if groups.named_by:
+        if groups.named_by:  # the setting or DICOM tag that gave the ids; '' without groups
             group_ids, has_id = digests.of_ids([*itertools.islice(ids, len(records))])
             records = with_groups(records, group_ids, has_id, groups.named_by)
         all_records.append(records)
@@ -101,7 +102,9 @@ def of_pictures(
 
 
 def _without_ending(name: str) -> str:
-    """Remove a known suffix only: DICOM files often have none, and have dots in their names."""
+    """Remove a picture's ending, so that its name stays the same in another format. Other dots
+    stay: DICOM files often have no ending, and have dots in their names.
+    """
     return name.rpartition(".")[0] if name.lower().endswith(SUFFIXES) else name
 
 
@@ -112,7 +115,7 @@ def _of_ids(raw_ids: Any, count: int) -> tuple[Digests, Mask]:
         raise ValueError(f"must have one number or text for each of the {count} samples")
     if ids.dtype.kind == "f":
         return digests.of_numbers(ids), numpy.isfinite(ids)
-    # Integers are hashed as numbers if a float64 holds them exactly, and otherwise as texts.
+    # Integers count as numbers if a float64 holds them exactly, and otherwise as texts.
     if ids.dtype.kind in "biu" and -(2**53) < ids.min() <= ids.max() < 2**53:
         return digests.of_numbers(ids), numpy.ones(count, numpy.bool_)
     texts, places = numpy.unique(ids.astype(str), return_inverse=True)
@@ -128,6 +131,6 @@ def _sampled_bytes(file: Path) -> bytes:
             for piece in range(PIECES):
                 opened.seek(size * piece // PIECES)
                 samples.append(opened.read(PIECE_BYTES))
-    except OSError:  # reported when the picture is needed
+    except OSError:  # use the path; the error is reported when the picture is needed
         return bytes(file)
     return b"".join([size.to_bytes(8), *samples])

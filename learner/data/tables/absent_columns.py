@@ -33,12 +33,12 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
     """Build the problem that the table lacks the job's column `name`, with advice. `chosen` is the
     heading that the owner has set for it in `data.names`, or ''.
     """
-    code = reasons.NO_COLUMN
+    code = reasons.NO_COLUMN  # what the other peers are told
     if chosen:
         finding = f"there is no column {chosen!r}"
         message = Message(
             f"{finding}, which data.names says",
-            Remedy("", page="choose another column"),
+            Remedy("", page="choose another column"),  # the terminal's remedies follow
             page=f"{finding}, which your matching names",
         )
         # The table may have the chosen column with another unit in its heading.
@@ -46,8 +46,8 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
             argument = shell.quote(f"{name}={renamed}")
             advice = f"if it is {renamed!r} now: data check --match {argument}"
             message = message.with_remedies(terminal_only(advice))
-        # Do not fall back silently to the column with the job's name: the owner's factors and
-        # values may be meant for the chosen column.
+        # Do not fall back silently to the column with the job's name: the owner's unit conversions
+        # and words may be meant for the chosen column.
         if name in table.columns:
             advice = "if this table is written as the job says, use --config with an empty file"
             message = message.with_remedies(terminal_only(advice))
@@ -64,14 +64,15 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
         if len(unused_headings) == 1
         else f"one of {named(unused_headings)}"
     )
-    # Fill in the example only with a similar heading. Any other unused column may mean anything,
-    # and the owner would paste the guess without checking it.
+    # The owner may paste the remedy without checking it, so it has a heading only if that is
+    # similar to the name.
     example = near[0] if near else "…"
-    # The same holds if only the brackets differ, as in "Death (5 years)" and "Death (30 days)".
+    # `plain` drops what stands in brackets. Headings that differ only there are similar, but may
+    # mean different things, as "Death (5 years)" and "Death (30 days)" do.
     if near and rules.plain(near[0]) == rules.plain(name):
         which = f"the same as {which}"
         example = "…"
-    remedy = OwnSetting(
+    remedy = OwnSetting(  # a remedy that asks for a setting in the owner's gossipd.toml
         f'if it is {which}, write under [data.names]: "{name}" = "{example}"',
         page=f"if it is {which}, choose that column",
     )
@@ -105,10 +106,10 @@ def check_absent_event(
 
 
 def treat_as_missing(fitted: MatchedTable, table: Table, name: str, why: Message) -> None:
-    """Take a column as missing in every row."""
+    """Let the peer train without a column: mark it as missing in every row, and say `why`."""
     fitted.values[name] = numpy.full(len(table), numpy.nan)
     fitted.missing[name] = len(table)
     fitted.account.add(Lost.COLUMNS, why, name=name)
-    if fitted.columns[name].kind in rules.WRITTEN:
+    if fitted.columns[name].kind in rules.WRITTEN:  # texts and pictures need cells too, all empty
         fitted.texts[name] = Cells(None, ("",), numpy.zeros(len(table), numpy.int64))
     fitted.note(name, why.with_remedies(WITHOUT))

@@ -28,9 +28,8 @@ def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = 
     """Write a column's inputs into x, float32 [n, the column's inputs], which must be all zeros.
 
     `values` is float64 [n], with NaN for a missing value. For a category it has the index of each
-    value, or −1 for an unknown one. To hash the words of a column of texts, pass its cells as
-    `texts`. If a base reads the column instead, pass None: this then writes only the flag, and
-    `write_encoded` writes the rest.
+    value, or −1 for an unknown one. `texts` has the cells of a column of texts. It is None if a
+    base reads the column: this then writes only the flag, and `write_encoded` writes the rest.
     """
     gaps = numpy.flatnonzero(numpy.isnan(values))
     if column.kind == "category":
@@ -39,6 +38,7 @@ def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = 
         _write_words(x, column, texts)
         x[gaps] = 0.0
     elif column.kind == "yes/no":
+        # Yes and no become 1 and −1; or 1 and 0 minus the frequency of yes, if the job has it.
         x[:, 0] = numpy.where(values > 0, *rules.yes_and_no(as_rule(column)))
         x[gaps, 0] = 0.0
     elif column.kind not in rules.WRITTEN:  # a number or a date: neither a text nor a picture
@@ -49,8 +49,8 @@ def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = 
 
 
 def _write_category(x: Any, column: Column, places: Numbers) -> None:
-    """One-hot encode the value indices `places`, and subtract each value's frequency if the job has
-    it.
+    """One-hot encode `places`, the index of each row's value. Centre each input by subtracting its
+    value's frequency, if the job has that in `shares`.
     """
     rows = numpy.flatnonzero(places >= 0)
     x[rows, places[rows].astype(numpy.int64)] = 1.0
@@ -74,9 +74,9 @@ def _write_words(x: Any, column: Column, cells: Cells) -> None:
 
 
 def write_encoded(columns: Sequence[tuple[Any, Numbers, Cells]], encoding: CellEncoding) -> None:
-    """Write the inputs that a base makes for texts or pictures. Each entry of `columns` is (x,
-    values, texts), as for `write_inputs`. Each distinct text is encoded once, in the order of
-    length, so that batches need little padding.
+    """Write the features that a base (`encoding`) computes for texts, or for pictures by their
+    paths. Each entry of `columns` is (x, values, texts), as for `write_inputs`. Each distinct text
+    is encoded once, in the order of length, so that batches need little padding.
     """
     # For each distinct text, where its inputs go: a column's x, and the rows with that text.
     destinations: dict[str, list[tuple[Any, Places]]] = {}
@@ -96,9 +96,9 @@ def write_encoded(columns: Sequence[tuple[Any, Numbers, Cells]], encoding: CellE
 
 
 def logarithms(values: Numbers, around: float) -> Numbers:
-    """Return sign(v) · log(1 + |v| / (KNEE · around)) for a skewed amount, whose `typical` and
-    `spread` are given on this scale. `around` is the column's `log_around`. It is 0 for other
-    columns, whose values stay unchanged.
+    """Return sign(v) · log(1 + |v| / (KNEE · around)) for a skewed amount. KNEE keeps this about
+    linear near 0, so that 0 is no outlier. `around` is the median of the column's positive numbers.
+    It is 0 for a column that is not skewed, whose values stay unchanged.
     """
     if not around:
         return values
@@ -107,6 +107,7 @@ def logarithms(values: Numbers, around: float) -> Numbers:
 
 
 def _scaled(column: Column, values: Numbers) -> Numbers:
+    """Standardize the values or their logarithms, and clip outliers. Without a scale, return 0s."""
     if not column.spread:
         return numpy.zeros(len(values))
     with numpy.errstate(over="ignore"):
@@ -116,7 +117,7 @@ def _scaled(column: Column, values: Numbers) -> Numbers:
 
 
 def unusual(column: Column, values: Numbers) -> Mask:
-    """Return the mask of the numbers or dates that are far from those seen in training."""
+    """Return the mask of the numbers or dates that are more than UNUSUAL spreads from typical."""
     if column.kind not in rules.SCALED:
         return numpy.zeros(len(values), numpy.bool_)
     return abs(_scaled(column, values)) > rules.UNUSUAL

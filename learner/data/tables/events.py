@@ -35,7 +35,7 @@ def time_and_event(columns: Mapping[str, Column]) -> tuple[str, str] | None:
     something else.
     """
     names = [name for name, column in columns.items() if column.predict]
-    names.sort(key=lambda name: bool(columns[name].events))
+    names.sort(key=lambda name: bool(columns[name].events))  # the column with `events` comes last
     return (names[0], names[1]) if len(names) == 2 and columns[names[1]].events else None
 
 
@@ -47,7 +47,7 @@ def no_value_in(name: str) -> Message:
 def followed(
     name: str, column: Column, cells: Mapping[str, Cells], has_event: Numbers
 ) -> tuple[Numbers, dict[Message, Mask]]:
-    """Return the follow-up time of each row, and the masks of the rows without a time, by reason.
+    """Return each row's follow-up time or NaN, and the masks of the rows without a time, by reason.
 
     `name` and `column` describe the time column. `cells` has its cells, and those of the columns
     that its `since` and `censored_at` name. `has_event` is the result of `happened`.
@@ -64,7 +64,7 @@ def followed(
         return numpy.where(placeholders[source], numpy.nan, dates)
 
     def explain(source: str, rows: Mask) -> None:
-        """Note in `without_time` that these rows have no time because of the column `source`."""
+        """Add to `without_time` that these rows have no time because of the column `source`."""
         if column.since:
             without_time[Message(f"a placeholder date in {source}")] = rows & placeholders[source]
             without_time[Message(f"no date in {source}")] = rows
@@ -79,8 +79,8 @@ def followed(
         explain(column.since, numpy.isnan(starts))
     if column.censored_at in cells:
         censoring_times = read(column.censored_at)
-        # Do not fall back to a time such as 9999 that lies apart from the others. It probably means
-        # "missing".
+        # `codes` are times such as 9999 that lie apart from the others, and probably mean
+        # "missing". A censored row does not fall back to such a time.
         codes = [] if column.since else [*usual_codes(known_sample(times))]
         uses_time_column = numpy.isnan(censoring_times) & ~numpy.isin(times, codes)
         times = numpy.where((has_event == 1) | uses_time_column, times, censoring_times)
@@ -105,8 +105,8 @@ def without_negative(times: Numbers, table: Table) -> tuple[Numbers, Message, bo
 
 def happened(column: Column, values: Numbers) -> Numbers:
     """Convert the event column's values to 1 for an event, 0 for a censored row, and NaN if
-    unknown. A category's values are indices into `column.classes`. A yes/no column has −1 and 1,
-    which become the indices 0 and 1.
+    unknown. `column.classes` lists the column's possible values, and a category's `values` are
+    indices into it. A yes/no column has −1 and 1, which become the indices 0 and 1.
     """
     places = (values > 0) if column.kind == "yes/no" else values
     wanted = [column.classes.index(event) for event in column.events]

@@ -2,11 +2,10 @@
 
 A heap is probably a code, such as 300 for an age over 89, 0 for a blood pressure that was not
 taken, or the day 1970-01-01. Real measurements become rare towards the ends of their range, and
-seldom repeat there. `suspicions` asks the owner about each heap.
+seldom repeat there. The owner is asked about each heap.
 
-The *gap* between a heap and the rest of the values must be large compared with each of three
-things:
-- the spread of the rest. Otherwise the value is just an end of the scale, such as a cost of 0;
+The *gap* between a heap and the *rest*, the column's other values, must be large compared with:
+- the spread of the rest. Otherwise the value is just an end of the range, such as a cost of 0;
 - the length of the rest's tail. Otherwise it is a large value of a skewed amount;
 - the steps between the nearest values. Otherwise it is the last of some rounded values, or a dose.
 """
@@ -18,9 +17,9 @@ import numpy
 from learner.data.tables.files.cells import Numbers, Places
 
 # A heap normally has at least this many rows. Two equal outliers can happen by chance; they count
-# only if the gap exceeds twice the rest's range, its largest minus its smallest value.
+# only if the gap exceeds twice the rest's *span*, its largest minus its smallest value.
 MIN_ROWS = 3
-MIN_OTHER_ROWS = 10  # in the rest
+MIN_OTHER_ROWS = 10  # the fewest rows that can form the rest, or its tail
 MIN_MEASURED = 10  # a column with fewer distinct values may have doses, or the answers on a form
 MAX_ANSWER = 10  # the largest number that counts as an answer on a form
 # A code is typed by hand, and has at most this many decimals, as in 99.99. A number with more
@@ -64,7 +63,7 @@ def heaps(known: Numbers) -> dict[float, int]:
 
 
 def is_symmetric(values: Numbers) -> bool:
-    """Whether sorted distinct values are a scale such as -3 to 3, with or without 0."""
+    """Whether sorted distinct values are a form's answers such as -3 to 3, with or without 0."""
     return bool(abs(values).max() <= MAX_ANSWER) and numpy.array_equal(values, -values[::-1])
 
 
@@ -92,7 +91,7 @@ def _upper_heaps(values: Numbers, counts: Places, *, is_mirrored: bool) -> Numbe
         # and not 1 to 5.
         if not is_mirrored and rest_end < MIN_MEASURED and values[rest_end - 1] < 0:
             continue
-        # Undoing the mirror: this value is a negative integer, and all of the rest is 0 or more.
+        # In the real column, this value is a negative integer, and all of the rest is 0 or more.
         is_only_negative = is_mirrored and values[place - 1] <= 0 < value and value.is_integer()
         if _is_far(
             value, count, values[:rest_end], counts[:rest_end], is_only_negative=is_only_negative
@@ -104,12 +103,14 @@ def _upper_heaps(values: Numbers, counts: Places, *, is_mirrored: bool) -> Numbe
 def _is_far(
     value: float, count: int, rest: Numbers, counts: Places, *, is_only_negative: bool
 ) -> bool:
-    """Return whether a value in `count` rows is far above the `rest`, whose rows are `counts`."""
+    """Return whether a value in `count` rows is far above the sorted values `rest`. `counts` has
+    the number of rows of each of these.
+    """
     gap = value - rest[-1]
     span = rest[-1] - rest[0]
     step = numpy.diff(rest[-COMPARED_STEPS - 1 :]).max()
     if is_only_negative:
-        # A scale that continues below 0 would keep its step. So any larger gap shows a code.
+        # Real values that continue below 0 would keep their step. So any larger gap shows a code.
         return bool(gap > step)
     if gap <= STEPS * step:
         return False
@@ -119,8 +120,8 @@ def _is_far(
         return bool(are_answers and gap > span)
     if count < MIN_ROWS:
         return bool(gap > 2 * span)
-    # A moderate gap is no evidence if the nearest values repeat far more often than this one, as
-    # among the lengths of a few routes.
+    # A moderate gap is no evidence if the nearest values repeat far more often than this one. In a
+    # table of flights, for example, each distance repeats, and a rare long route is no code.
     if gap <= span and count < counts[-COMPARED_STEPS:].mean() / 2:
         return False
 

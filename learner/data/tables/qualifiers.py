@@ -6,8 +6,8 @@
 A column of units qualifies a measurement. The status of a REDCap form qualifies its checkboxes,
 which are exported as 0 also if the form was never filled in.
 
-Only the headings decide which columns are meant, so that all chunks of a long file agree. Owners'
-stored answers (`own_words`) rely on these rules, so they must not change.
+Only the headings decide which columns are meant, so that all chunks of a long file agree. The
+owner's stored words for a qualifier's cells rely on these rules, so they must not change.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from gossipd.inputs.units import is_unit
 from learner.data.tables.files.cells import Cells, Mask
 from learner.job.own_words import BOXES_UNKNOWN, multiple_in
 
-NO_UNIT = "(no unit)"  # in an owner's answer, this stands for the blank cells among units
+NO_UNIT = "(no unit)"  # in the owner's words, this stands for the blank cells among units
 # The next four patterns match headings after `plain`: in lower case, and without separators.
 UNIT_WORD = "units?|uom|einheit|unité|unidad|unità|eenheid"
-# The group is the measurement in glucose_unit, unit_of_glucose, or CDISC's LBORRESU and LBSTRESU.
+# This captures the measurement in glucose_unit, unit_of_glucose, or CDISC's LBORRESU and LBSTRESU.
 UNIT_HEADING = re.compile(rf"(.*?)(?:{UNIT_WORD})|(?:{UNIT_WORD})(?:of)?(.+)|(..(?:or|st)res)u")
-# What a measurement's heading may have in addition, as in glucose_value.
+# What a measurement's heading may have in addition, as in glucose_value or CDISC's LBSTRESN.
 VALUE_ENDING = "(value|val|num|result|wert|sys|dia|systolic|diastolic|(?<=stres)[nc])?"
 # In a laboratory's export, such columns may stand between a measurement and its unit.
 ANNOTATION = re.compile(
@@ -47,7 +47,9 @@ def is_unit_heading(heading: str, headings: Sequence[str]) -> bool:
 
 
 def named_measurements(qualifier: str, headings: Sequence[str]) -> list[str]:
-    """Return the headings that a column of units names: glucose, for glucose_unit."""
+    """Return the measurements that the heading of a column of units names, such as glucose for
+    glucose_unit. The list is empty if the headings give no evidence.
+    """
     name = plain(qualifier)
     if re.fullmatch(UNIT_WORD, name):
         return _adjacent_values(qualifier, headings)
@@ -81,11 +83,12 @@ def _adjacent_values(qualifier: str, headings: Sequence[str]) -> list[str]:
 
 
 def measurements_of(qualifier: str, headings: Sequence[str]) -> list[str]:
-    """Return the headings that a column of units names, or else the one before it."""
+    """Like `named_measurements`, but without evidence, guess the column before the units."""
     return named_measurements(qualifier, headings) or _before(qualifier, headings)[-1:]
 
 
 def _before(qualifier: str, headings: Sequence[str]) -> list[str]:
+    """Return the headings before a qualifier, without annotations."""
     before = headings[: headings.index(qualifier)]
     return [heading for heading in before if not ANNOTATION.fullmatch(plain(heading))]
 
@@ -107,27 +110,32 @@ def checkboxes_of(status: str, headings: Sequence[str]) -> list[str]:
 
 
 def unfilled_rows(columns: Mapping[str, Cells], status: str, cell: str) -> Mask:
-    """Return the rows in which a form's status is `cell` or empty, and its boxes say only no.
-
-    A tick shows that a form was filled in, although it was not marked as complete."""
+    """Return the rows in which a form was never filled in. There the column `status` is empty or
+    has `cell`, such as "0" for incomplete, and the checkboxes say only no. A tick shows that a form
+    was filled in, whatever its status.
+    """
     rows = columns[status].rows_with([cell, ""])
     has_no = numpy.zeros_like(rows)
     for heading in checkboxes_of(status, list(columns)):
-        answers = columns[heading].converted(yes_or_no)
+        answers = columns[heading].converted(yes_or_no)  # 1, −1, or NaN for neither
         rows &= answers != 1
         has_no |= answers == -1
     return rows & has_no
 
 
 def changes_others(heading: str, cell: str, meaning: str, headings: Sequence[str]) -> bool:
-    """Whether the owner's recoding of `cell` to `meaning` is an answer about a qualifier."""
+    """Whether the owner's word, which reads `cell` as `meaning`, changes other columns of its rows.
+
+    Three kinds do. BOXES_UNKNOWN makes the checkboxes of `unfilled_rows` missing. A unit for
+    NO_UNIT says what blank cells mean. A multiple, such as '18 x mg/dL', converts the measurements.
+    """
     if meaning == BOXES_UNKNOWN:
         return FORM_STATUS.fullmatch(heading) is not None
     if cell == NO_UNIT:
         return meaning != NO_UNIT
     if multiple_in(meaning) is None:
         return False
-    # A meaning such as '18 x mg/dL' converts only units: '2 x daily' may be a category's value.
+    # A multiple counts only for units: elsewhere, '2 x daily' may be a category's value.
     return is_unit_heading(heading, headings) or is_quotient(cell)
 
 

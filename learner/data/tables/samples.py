@@ -1,4 +1,4 @@
-"""Turns a table into the model's inputs and targets, after `matching` has checked it."""
+"""Turns a matched table into the model's inputs and targets."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ class Samples:
 
     x: Any  # float32 [n, inputs]
     y: Any  # class numbers, int64 [n]; or numbers or labels, float32 [n, k]
-    records: Records  # the hashes that identify the rows, for the held-out split
+    records: Records  # the digests that identify the rows, for the held-out split
     empty: Mapping[str, Places]  # for each input column, the indices of the rows without a value
     rows_without_target: int  # how many rows were left out
 
 
 def samples(fitted: MatchedTable, encoding: CellEncoding | None = None) -> Samples:
-    """Build the model's inputs and targets, leaving out rows without a target. To save memory, this
-    removes the values from `fitted`. Raises ValueError if no row is left.
+    """Build the samples of the rows that have a target. To save memory, this removes the values
+    from `fitted`. For `encoding`, see `inputs`. Raises ValueError if no row is left.
     """
     targets = [name for name, column in fitted.columns.items() if column.predict]
     usable: Mask = numpy.ones(len(fitted.values[targets[0]]), numpy.bool_)
@@ -48,27 +48,27 @@ def samples(fitted: MatchedTable, encoding: CellEncoding | None = None) -> Sampl
         are = "are" if dropped_count > 1 else "is"
         fitted.note("", f"{some} without {named(targets)} {are} left out")
     rows = slice(None) if not dropped_count else usable
-    # Take what is needed from the values now, because `_targets` and `inputs` remove them.
+    # `records` and `empty` must come before `_targets` and `inputs`, which remove the values.
     input_values = {name: values for name, values in fitted.values.items() if name not in targets}
     records = records_of(fitted).only(rows)
     empty = {
         name: numpy.flatnonzero(numpy.isnan(values[rows])) for name, values in input_values.items()
     }
-    del input_values
+    del input_values  # it would keep the columns in memory
     y = _targets(fitted, targets, usable)
     return Samples(inputs(fitted, usable, encoding), y, records, empty, dropped_count)
 
 
 def records_of(fitted: MatchedTable) -> Records:
-    """Return the digests and the groups of all rows."""
+    """Return the digests of each row's inputs, targets and group."""
     targets = [name for name, column in fitted.columns.items() if column.predict]
     input_values = {name: values for name, values in fitted.values.items() if name not in targets}
     records = Records(
         digests.of_columns(input_values),
         digests.of_columns({name: fitted.values[name] for name in targets}),
     )
-    # In a table with pictures, a row is identified by the hash of its pixels instead. A usual key
-    # has two halves, for the even and the odd columns, but that hash has none.
+    # In a table with pictures, `keys` has digests of the pixels, which replace those of the inputs.
+    # They have no halves for even and odd columns, by which a corrected row could be recognised.
     if fitted.keys is not None:
         records = replace(records, keys=fitted.keys, has_halves=False)
     if fitted.group is not None:
@@ -78,8 +78,11 @@ def records_of(fitted: MatchedTable) -> Records:
 
 
 def inputs(fitted: MatchedTable, usable: Mask, encoding: CellEncoding | None = None) -> Any:
-    """Build the model's inputs for the `usable` rows, float32 [n, inputs]. This removes the values
+    """Build the model's inputs for the `usable` rows, float32 [n, inputs], and remove their values
     from `fitted`. Raises LearnerError (data).
+
+    `encoding` is the job's base, or None. It reads the columns of pictures, or else those of texts,
+    and gives each of them `encoding.width` features as inputs.
     """
     column_rules: rules.Columns = {name: as_rule(column) for name, column in fitted.columns.items()}
     if encoding is not None:
@@ -101,17 +104,16 @@ def inputs(fitted: MatchedTable, usable: Mask, encoding: CellEncoding | None = N
     # Store x in column-major order, because it is filled column by column. Strided writes into a
     # large table take much longer.
     x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
-    # The columns that the job's base reads get their features together, at the end, so that each
-    # distinct text is encoded only once.
     begin = 0
     are_all_usable = bool(usable.all())
-    encoded = []
+    encoded = []  # the base reads these columns together, so that it encodes each text only once
     by_base = [] if encoding is None else rules.base_columns(column_rules)
-    for name in rules.read_columns(column_rules):
+    for name in rules.read_columns(column_rules):  # the input columns, in the model's order
         column = fitted.columns[name]
         values = fitted.values.pop(name)
         values = values if are_all_usable else values[usable]
         end = begin + rules.inputs_of(column_rules[name])
+        # WRITTEN are the kinds text and picture, whose inputs are computed from the cells' texts.
         texts = fitted.texts.pop(name).only(usable) if column.kind in rules.WRITTEN else None
         write_inputs(x[:, begin:end], column, values, None if name in by_base else texts)
         if texts is not None and name in by_base:

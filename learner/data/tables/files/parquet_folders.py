@@ -24,7 +24,7 @@ from learner.data.tables.files.packing import Packed
 from learner.job.data_sources import parquet_files
 
 NO_VALUE = "__HIVE_DEFAULT_PARTITION__"  # the value in a folder's name that means "missing"
-INTEGER = re.compile(r"0|-?[1-9][0-9]{0,17}")
+INTEGER = re.compile(r"0|-?[1-9][0-9]{0,17}")  # it fits into int64; "007" stays a text
 ONE_FILE = "save the table as one file"
 # Kinds of folders that are refused, by the subfolder that reveals them.
 REFUSALS = {
@@ -43,7 +43,7 @@ def read(folder: Path) -> Contents:
     for name, refusal in REFUSALS.items():
         if (folder / name).exists():
             raise Unclear(refusal)
-    paths = parquet_files(folder)
+    paths = parquet_files(folder)  # empty if the folder has other files too
     if not paths:
         raise Unclear(
             Message(
@@ -61,6 +61,7 @@ def read(folder: Path) -> Contents:
     for name, cells in _partition_columns([path.relative_to(folder) for path in paths]).items():
         if name not in whole.column_names:  # some writers keep it in the files too
             whole = whole.append_column(name, cells.take(file_of_row))
+    # The nested columns are passed too, so that the owner is told that they are left out.
     fields = [(column.name, column.type) for column in whole.schema]
     contents = parquet.of_table(whole, [*fields, *nested.items()])
     contents.notes[:0] = _notes(folder, paths, tables)
@@ -85,7 +86,9 @@ def _notes(folder: Path, paths: list[Path], tables: list[Any]) -> list[str]:
 
 
 def _read_files(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, Any]]:
-    """Return a pyarrow table for each file, and the types of the nested columns, left unread."""
+    """Return a pyarrow table for each file, with its *plain* columns. Also return the types of the
+    *nested* columns, such as lists, which are not read.
+    """
     tables: list[Any] = []
     nested: dict[str, Any] = {}
     cell_count = 0
@@ -94,6 +97,7 @@ def _read_files(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, A
         try:
             with parquet.opened(Packed(path, path.stat().st_size), is_whole=True) as (file, fields):
                 plain = parquet.plain_fields(fields)
+                # Check that all cells so far fit into memory. Each subfolder adds a column.
                 cell_count += file.metadata.num_rows * (len(plain) + len(relative.parent.parts))
                 sizes.check_cells(cell_count)
                 table = file.read([*plain])
@@ -109,7 +113,7 @@ def _read_files(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, A
 
 
 def _partition_columns(paths: list[Path]) -> dict[str, Any]:
-    """Return the columns that the folders of these relative paths name, with one cell for each
+    """Return the columns from the subfolders COLUMN=VALUE in these paths, with one cell for each
     path. A column has integers if all its values are written as such, and else texts."""
     import pyarrow
 

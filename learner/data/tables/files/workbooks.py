@@ -1,9 +1,8 @@
 """Reads the rows of a sheet in an Excel or OpenDocument workbook.
 
-A child process with limited memory (`limited`) runs this module as a script, and needs no numpy.
-The limit is needed because the library, calamine, fills the whole rectangle up to a sheet's last
-cell, and copies a shared text for each cell that uses it. That is so in all four formats that it
-reads.
+A small file can take any amount of memory: the library, calamine, fills the whole rectangle up to a
+sheet's last cell, and copies a shared text for each cell that uses it. So a child process with
+limited memory (`limited`) runs this module as a script. It needs no numpy.
 """
 
 from __future__ import annotations
@@ -29,10 +28,11 @@ CELL_BYTES = 32  # the memory of one cell in calamine
 
 def filled_rows(packed: Packed) -> list[SheetRow]:
     """Return the rows that are not empty, from the sheet that the owner named, or else from the
-    only sheet that has rows. Raises Refused, Unclear, OSError.
+    only sheet that has rows. Raises Refused (with a message for the owner), Unclear, OSError.
     """
     try:
-        # This starts the child, which calls `_read` with the file and the other arguments.
+        # This starts the child, which calls `_read`. `whole()` is the file's path, or its unpacked
+        # bytes if it is compressed.
         rows = limited.answer_of(
             __name__, packed.whole(), packed.allowed_bytes, packed.name, packed.sheet
         )
@@ -98,8 +98,9 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
 
 
 def _rows(sheet: Any, allowed_bytes: int) -> list[SheetRow]:
-    """Return the sheet's filled rows, each padded to begin at column A. Raises MemoryError if they
-    are too large, even where the system cannot limit the process.
+    """Return the rows that are not empty. calamine omits empty columns on the left, so each row is
+    padded to begin at column A. This raises MemoryError itself if the rows are too large, because
+    some systems cannot limit a process.
     """
     first_row, first_column = sheet.start
     last_row, last_column = sheet.end
@@ -117,7 +118,7 @@ def _rows(sheet: Any, allowed_bytes: int) -> list[SheetRow]:
 
 
 def _other(cell: Any) -> str | list[str]:
-    """Convert a cell that is neither a number nor a text (see `SheetRow`)."""
+    """Convert a cell that is neither a number nor a text. A date loses its time of day."""
     if isinstance(cell, datetime.datetime):
         return [cell.date().isoformat()]
     return "" if cell is None else [str(cell)]
