@@ -18,14 +18,14 @@ import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
-BLOCK = 1 << 16  # values that share a count in topk
-PER_MAGNITUDE = 256  # the changes that have one magnitude in sparse
+BLOCK = 1 << 16  # the values in a block of `Pairs`, so that a place in it fits into 16 bits
+PER_MAGNITUDE = 256  # the successive changes in a *group* of `Signs`, with one magnitude
 
 
 class Encoding(Protocol):
     """A way to write `count` changes among `values` values."""
 
-    words: int  # the size of the encoding, in 32-bit words
+    words: int  # the length of the encoding
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
         """Encode sorted places, int64 [count], and differences, float32 [count],
@@ -50,14 +50,12 @@ class Pairs:
         self.words = self._blocks + count
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
-        """Encode the changes; see `Encoding.write`."""
         counts = torch.bincount(places // BLOCK, minlength=self._blocks)
         difference_bits = differences.to(torch.bfloat16).view(torch.int16)
         pairs = torch.stack([(places % BLOCK).to(torch.int16), difference_bits], 1)
         return torch.cat([counts.int(), pairs.view(torch.int32)[:, 0]])
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
-        """Decode the changes; see `Encoding.read`."""
         counts = words[: self._blocks].long()
         pairs = words[self._blocks :]
         pairs = pairs.contiguous().view(torch.int16).view(-1, 2)
@@ -73,9 +71,9 @@ class Pairs:
 class Signs:
     """The encoding of `sparse`: Elias-Fano coded places, and the signs of the differences.
 
-    A difference is decoded as its sign times the mean magnitude of PER_MAGNITUDE successive
-    changes, a bfloat16. Of a place, the lower bits are written out. The higher bits name its block,
-    and are given as the number of changes in each block, in unary.
+    A difference is decoded as its sign times the mean magnitude of its group, a bfloat16. Of a
+    place, the lower bits are written out. The higher bits name its block, and are given as the
+    number of changes in each block, in unary.
 
     For example, take the places [1, 3, 9, 14] among 16 values. With 2 lower bits, a block has 4
     values. So the places are in the blocks [0, 0, 2, 3], and their lower bits are [1, 3, 1, 2]. The
@@ -96,13 +94,12 @@ class Signs:
         self.words = -(-sum(self._section_bits) // 32)
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
-        """Encode the changes; see `Encoding.write`."""
         unary = torch.zeros(self._section_bits[1], dtype=torch.bool)
         # Unary code: change number i in block b sets bit b + i.
         unary[(places >> self._low_bits) + torch.arange(self._count)] = True
         # [count, low_bits] of 0 or 1, the least significant bit first.
         lower_bits = places[:, None] >> torch.arange(self._low_bits) & 1
-        # The last group of magnitudes may be shorter than the others.
+        # Take the mean magnitude of each group. The last group may be shorter than the others.
         magnitudes = (
             pad(differences.abs(), (0, -self._count % PER_MAGNITUDE)).view(-1, PER_MAGNITUDE).sum(1)
         )
@@ -117,7 +114,6 @@ class Signs:
         return pad(data, (0, -len(data) % 4)).view(torch.int32)  # fill up the last word
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
-        """Decode the changes; see `Encoding.read`."""
         data = words.contiguous().view(torch.uint8)
         magnitude_bytes = self._section_bits[0] // 8
         magnitudes = (

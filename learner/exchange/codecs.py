@@ -22,7 +22,7 @@ TINY = torch.finfo(torch.float32).tiny
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The inputs from which the random numbers for rounding a message are derived."""
+    """Seeds the random rounding of a message, so that it differs by sender and by round."""
 
     seed: int  # the job's seed
     part: int  # the index of the sender's part of the data
@@ -33,10 +33,10 @@ class Codec(Protocol):
     """An encoding of `count` values, at least one."""
 
     def size_bytes(self, count: int) -> int:
-        """Return the size of the encoding."""
+        """Return the length of the encoding."""
 
     def encode(self, message: Vector, span: slice, out: memoryview, origin: Origin) -> None:
-        """Write a `span` of the message to `out`, which has `size_bytes`."""
+        """Write the range `span` of the message to `out`, which has `size_bytes` for it."""
 
     def decode(self, data: memoryview, count: int) -> Vector:
         """Return the values as float32, without a copy of `data`."""
@@ -93,6 +93,7 @@ class Int8:
             blocks = values.reshape(-1, BLOCK)
             if noise is None or not self.reuses_noise:
                 noise = torch.rand(blocks.shape, generator=generator)
+            # The largest magnitude becomes 127. TINY avoids a division by 0 in a block of zeros.
             scale = blocks.abs().amax(1, keepdim=True).clamp_min_(TINY).div_(127)
             # floor(value / scale + u), with u uniform in [0, 1), is value / scale on average.
             rounded = torch.addcdiv(noise[: len(blocks)], blocks, scale).floor_().clamp_(-127, 127)
@@ -105,7 +106,7 @@ class Int8:
 
 @dataclass(frozen=True, slots=True)
 class ScaledBlocks:
-    """A vector in the encoding `Int8`."""
+    """A `Vector` in the encoding `Int8`, which decodes the blocks that are read."""
 
     integers: Tensor
     scales: Tensor
@@ -122,9 +123,9 @@ def is_finite(vector: Vector, size: int) -> bool:
         case Tensor():
             return finite_rows(vector[None])[0]
         case ScaledBlocks():
-            # No integer exceeds 128 in magnitude, so it is enough to check the scales.
+            # No integer exceeds 128 in magnitude, so it is enough to check 128 times each scale.
             return finite_rows(128 * vector.scales.T)[0]
-        case Chain():
+        case Chain():  # a concatenation; `links` has each vector with its length
             return all(is_finite(link, count) for count, link in vector.links)
         case _:
             return all(finite_rows(vector[part][None])[0] for part in pieces(0, size))
@@ -147,5 +148,6 @@ CODECS: dict[str, Codec] = {
     "fp32": Floats(torch.float32),
     "bf16": Floats(torch.bfloat16),
     "int8": Int8(),
+    # Only for `scaffold`'s tracker, which may travel beside a model in "int8".
     "fast int8": Int8(reuses_noise=True, seed_offset=1),
 }

@@ -3,9 +3,9 @@
 There are two implementations. `peer.GossipExchange` mixes the partners' messages.
 `learner.sums.exchange.SumExchange` uses secure aggregation, and gets only their sum.
 
-A round calls `forget`, `begin_round`, `snapshot`, `hand_over`, `answer` for the exchange's own
-commands, and `apply`. The exchange also decides which model the other commands see (`serving`), and
-which training state is stored (`state`). So no command has to know which data may leave this peer.
+The daemon's command `RunLocal` calls `forget`, `begin_round`, `snapshot` and `hand_over`, and `Mix`
+calls `apply`. The exchange also decides which model the other commands see (`serving`), and which
+training state is stored (`state`). So no command has to know which data may leave this peer.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Mean = TypeVar("Mean", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Arrival:
-    """One message of a round: its entry in the command `Mix` (a `Contribution`), and its bytes."""
+    """One message of a round, with the mixing weight and the form that `Mix` gives it."""
 
     sender: str
     weight: float
@@ -48,13 +48,13 @@ class Average(Generic[Mean]):
     weights: Mapping[str, float] | None
     rejected: tuple[str, ...]  # the senders of invalid messages
     distance: float | None  # how far the models are apart, relative to their norm
-    # Returns a sender's model for `influence`, after the mean was applied; None if it is not in it.
+    # Returns a sender's model, also after the mean was applied; None if the mean lacks it.
     model_of: Callable[[str], Vector | None]
 
 
 @dataclass(frozen=True, slots=True)
 class WeightedMessage:
-    """A neighbour's contribution to a weighted average."""
+    """A partner's message, with its mixing weight."""
 
     message: Vector  # float32 [m]
     weight: float
@@ -67,7 +67,8 @@ class Completed:
     distance: float | None = None
     weights: Mapping[str, float] | None = None
     rejected: tuple[str, ...] = ()
-    judged: WeightedMessage | None = None  # the contribution of the sender that `Mix.judged` names
+    # The message of the partner whose effect on the held-out loss the daemon wants to have tested.
+    judged: WeightedMessage | None = None
     payload: memoryview = NO_PAYLOAD  # in an async job, this peer's next message
 
 
@@ -87,24 +88,28 @@ class Exchange(Protocol):
         """Prepare for the local steps. Return a function to call if they fail."""
 
     def snapshot(self, round: int) -> Vector:
-        """Do the algorithm's local work. Its message, float32 [1, m], may be the model itself."""
+        """Take the local steps. Return the message, float32 [1, m]; it may be the model itself."""
 
     def hand_over(self, message: Vector, command: RunLocal, steps: int) -> memoryview:
-        """Prepare the message of `steps` local steps, and return the bytes for the daemon."""
+        """Keep the message, made by `steps` steps, and return the bytes for the daemon to send."""
 
     def answer(self, command: SumCommand, payload: Received, done_rounds: int) -> Answer:
-        """Carry out a command that only this kind of exchange has."""
+        """Carry out a step of a secure sum, between `hand_over` and `apply`. Gossip refuses it."""
 
     def apply(self, command: Mix, payload: Received) -> Completed:
         """Give the algorithm the round's result."""
 
     def apply_late(self, command: Meet, payload: Received) -> bool:
-        """Apply an exchange that took several rounds. Return False if a message is not finite."""
+        """Apply an exchange with one partner whose transfer took several rounds, as on a slow line.
+        Return False if a message is not finite. Secure aggregation refuses it.
+        """
 
     # The model outside the rounds.
 
     def serving(self, command: Message) -> AbstractContextManager[None]:
-        """Return a context in which the trainer has the model that this command may see."""
+        """Return a context in which the trainer has the model that this command may see. With
+        secure aggregation, that is the joint model, which does not reveal this peer's update.
+        """
 
     def on_model_replaced(self) -> None:
         """Drop earlier messages, which do not belong to the new model."""

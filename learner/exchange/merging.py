@@ -58,7 +58,10 @@ class Merging:
         attacker: Attacker | None,
         pool: Pool | None = None,
     ) -> None:
-        averaging_job = merging_job(job)
+        """`part` is the index of this peer's part of the data. An `attacker` forges messages, for
+        tests. `pool` allocates memory that is shared with the daemon.
+        """
+        averaging_job = merging_job(job)  # the job with sync D-PSGD, and messages in fp32 or int8
         self._can_be_identical = averaging_job.gossip.wire == "fp32" and not job.robust.active
         self._algorithm = Averaging(trainer, averaging_job)
         self._exchange = GossipExchange(self._algorithm, part=part, pool=pool, attacker=attacker)
@@ -70,11 +73,11 @@ class Merging:
 
     @property
     def shared_ranges(self) -> tuple[slice, ...]:
-        """The values that a merge makes equal."""
+        """The values that a merge makes equal: all but the personal layers."""
         return self._algorithm.shared_ranges
 
     def shared_sha256(self) -> str:
-        """Hash the values that a merge makes equal. A GPU's model is copied in pieces."""
+        """Return the digest of `shared_ranges`. A GPU's model is copied in pieces."""
         digest = hashlib.sha256()
         for part in self.shared_ranges:
             for piece in torch.split(self._algorithm.x[0, part].detach(), PIECE_VALUES):
@@ -85,12 +88,13 @@ class Merging:
         """Return the model's sketch and digest, and the message for the other peers. The digest is
         '' if rounding or a robust rule keeps the models from becoming equal bit for bit.
         """
+        # To the exchange, a step of the merge is a round with 0 local steps.
         message = dense(self._exchange.snapshot(command.step), self._algorithm.message_values)
         payload = self._exchange.hand_over(
             message, RunLocal(command.step, lie_to=command.lie_to), 0
         )
         digest = ""
-        if self._can_be_identical:
+        if self._can_be_identical:  # forged messages may follow the real one in `payload`
             digest = hashlib.sha256(payload[: self.message_bytes]).hexdigest()[:32]
         return MergeOffered(sketch(message[0]), digest), payload
 
@@ -98,10 +102,12 @@ class Merging:
         """Average the model with the models in `payload`, and drop the offered message. Raises
         LearnerError, in which case nothing has changed.
         """
-        if not command.senders:
+        if not command.senders:  # the step ends without a change
             self._exchange.forget()
             return Merged(distance=None, rejected=())
-        if command.takes:  # the only sender's model replaces this peer's, bit for bit
+        # Averages of the same models differ in their last bits. So in the end, a peer takes the
+        # only sender's model, whose float32 values have 4 bytes each.
+        if command.takes:
             return self._take(inbox_view(payload, 1, self.message_bytes // 4))
         mix = Mix.of_whole(
             command.step, command.own_weight, command.weights, senders=command.senders
@@ -110,7 +116,7 @@ class Merging:
         return Merged(mixed.distance, tuple(map(command.senders.index, mixed.rejected)))
 
     def _take(self, model: Tensor) -> Merged:
-        """Replace the model by float32 [1, m], unless that is not finite."""
+        """Adopt `model`, float32 [1, m], bit for bit. Reject its sender if it is not finite."""
         self._exchange.forget()
         if not all(finite_rows(model)):
             return Merged(distance=None, rejected=(0,))
@@ -124,7 +130,7 @@ def sketch(model: Tensor) -> tuple[float, ...]:
     length = exact_norm(model)
     if not length:
         return (0.0,) * len(FREQUENCIES)
-    # A value's angle is a + b, with a for the start of its piece and b for its place in the piece.
+    # A value's angle is a + b, with a for the start of its piece and b for its index in the piece.
     # cos(a + b) = cos a cos b − sin a sin b, so the waves of b are computed once for all pieces.
     frequencies = torch.tensor(FREQUENCIES, dtype=torch.float64)
     angles = frequencies[:, None] * torch.arange(min(len(model), WAVE_VALUES))

@@ -36,15 +36,16 @@ class PlainGossip:
         self, algorithm: Algorithm, *, part: int, pool: Pool, attacker: Attacker | None
     ) -> None:
         job = algorithm.settings
-        self._layout = algorithm.part(1)  # the same size in all rounds
+        # The fields that round 1 sends, with their lengths. These are the same in all rounds.
+        self._layout = algorithm.part(1)
         self._size = self._layout.values
         self._wire = WireFormat(job.gossip.wire, self._layout, seed=job.seed)
         self._mixer = Mixer(algorithm, self._size)
-        self._spans = dict(self._layout.spans())
+        self._spans = dict(self._layout.spans())  # each field's range in the message
         # Only `scaffold` itself is checked: a derived class may give its scalars another meaning.
         self._checks_scalars = type(algorithm) is Scaffold
         self._is_async = job.training.mode == "async"
-        self._part = part
+        self._part = part  # the index of this peer's part of the data, which seeds the rounding
         self._pool = pool
         self._attacker = attacker
         self.message_bytes = self._wire.size_bytes
@@ -53,7 +54,11 @@ class PlainGossip:
         self.needs_copy_of_model = self._is_async or not self._wire.is_exact
 
     def encode(self, message: Vector, command: RunLocal) -> Sent:
-        """Encode a message, float32 [1, m], followed by the forged ones for `command.lie_to`."""
+        """Encode a message, float32 [1, m]. An attacker appends one for each peer in `lie_to`.
+
+        `Sent` has the exact message; `seen`, the rounded one that partners decode, or None if
+        nothing is rounded; and the bytes.
+        """
         rows = [first_row(message)]
         if self._attacker is not None:
             rows.extend(
@@ -67,10 +72,12 @@ class PlainGossip:
     def mean(self, command: Mix, sent: Sent, others: Sequence[Arrival]) -> Average[Vector]:
         """Describe the weighted mean of the messages, without computing it.
 
-        Two kinds of message are added to the mean, outside the weights that sum to 1: `Unweighted`
-        vectors, and in a sync job the differences to idle senders.
+        A message of the form `MinusOwnEarlier` lacks this peer's newest steps, so only its
+        difference to an earlier own message counts. In a sync job, its sender is idle, and that
+        difference is added outside the weights that sum to 1. So is an `Unweighted` vector, which
+        async peers of early releases send.
         """
-        not_additive = self._layout.not_additive
+        not_additive = self._layout.not_additive  # ranges without differences, as for BatchNorm
         received = {}
         differences = {}
         unweighted = []
@@ -80,7 +87,7 @@ class PlainGossip:
                 case Unweighted():
                     unweighted.append(message)
                     continue
-                case MinusOwnEarlier() if self._is_async:
+                case MinusOwnEarlier() if self._is_async:  # average with message + own − mine
                     mine = self._read(other.own_earlier)
                     message = as_if_current(
                         message, mine=mine, own=sent.message, not_additive=not_additive
@@ -118,6 +125,9 @@ class PlainGossip:
         return message
 
     def _has_possible_scalars(self, message: Vector) -> bool:
+        """Check the two scalars by which `scaffold` describes its tracker: whether it has one, and
+        the logarithm of its norm. The norm of the tracker's first piece must agree with them.
+        """
         tracker = self._spans[MEAN_GRADIENT]
         first_piece = next(pieces(tracker.start, tracker.stop))
         return are_possible_scalars(
@@ -130,7 +140,7 @@ class PlainGossip:
 def with_difference(
     average: Average[Vector], sender: str, difference: Vector, weight: float, size: int
 ) -> Average[Vector]:
-    """Add the difference to an idle sender (`learner.job.lags`), unless it is not finite."""
+    """Add an idle sender's weighted `difference` to the mean, or reject it if it is not finite."""
     assert average.weights is not None  # robust rules ignore whether peers are idle
     if not is_finite(difference, size):
         return replace(

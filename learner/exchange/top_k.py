@@ -1,16 +1,16 @@
 """Top-k compression: sends only a model's largest changes (`gossip.wire` topk and sparse).
 
 Theory of operation. In a round, a peer sends the k values of its message that differ most from its
-public copy, and all holders add these differences to the copy. What was not sent is still missing
-in the copy, so it is sent later (CHOCO-SGD: Koloskova, Stich & Jaggi, ICML 2019; for deep learning:
-Koloskova, Lin, Stich & Jaggi, ICLR 2020).
+public copy. It and its neighbours add these differences to the copy. What was not sent is still
+missing there, so it is sent later (CHOCO-SGD: Koloskova, Stich & Jaggi, ICML 2019; for deep
+learning: Koloskova, Lin, Stich & Jaggi, ICLR 2020).
 
 Then each peer moves towards the weighted mean of the copies. CHOCO-SGD uses one small step size γ
 for all values, because most values of the copies are old: a value that is sent in every hundredth
-round would be pulled a hundred times to the same old mean. The right γ depends on `fraction`, and
-training diverges if γ is too large. This module uses two step sizes instead. Two neighbours mix a
-value fully in a round in which one of them has sent it, and otherwise with the step size
-OLD_STEP · fraction. Both make opposite steps, which keeps the mean of all models.
+round would be pulled a hundred times to the same old mean. The right γ depends on the `fraction` of
+values that a round sends, and too large a γ diverges. So here, two neighbours mix a value fully in
+a round in which one of them has sent it, and otherwise with the step size OLD_STEP · fraction. They
+move by opposite amounts, which keeps the mean of all models.
 
 Encoded changes have first the values that are always sent exactly (float32), and then the top k as
 in the module `changes`. An encoded whole copy has all values (float32), and then the last changes.
@@ -26,10 +26,10 @@ from torch import Tensor
 
 from learner.exchange.changes import Encoding, Pairs, Signs
 
-# How much two neighbours mix a value, in total, while neither sends it. Without this, a difference
-# between values that no longer change would remain. Measured on the digits: for topk, 1 is less
-# accurate in long runs. For sparse, which has fewer rounds, a larger step is more accurate, but
-# from 3 on models no longer agree in long runs.
+# The sum of the small steps over the 1 / fraction rounds in which a value is typically not sent.
+# Without them, neighbours would keep a difference in values that no longer change. Measured on the
+# data set "digits": for topk, 1 is less accurate in long runs. For sparse, which has fewer rounds,
+# a larger step is more accurate, but from 3 on models no longer agree in long runs.
 OLD_STEP = {"topk": 0.3, "sparse": 1.5}
 
 
@@ -50,8 +50,7 @@ class TopK:
     def __init__(self, values: int, *, exact: int, fraction: float, wire: str = "topk") -> None:
         """`values` is the message's length m. Its last `exact` values are sent uncompressed in
         every round. These are buffers such as BatchNorm statistics, where a small error could make
-        a variance negative. Of the other values, the given `fraction` is sent. `wire` is "topk" or
-        "sparse".
+        a variance negative. `fraction` refers to the other values. `wire` is "topk" or "sparse".
         """
         self._values = values
         self.compared = values - exact  # the first values, among which the top k are chosen
@@ -74,8 +73,8 @@ class TopK:
         return 4 * self._values + self.changes_bytes
 
     def send(self, message: Tensor, copy: Copy | None) -> tuple[Tensor, Copy]:
-        """The changes to send for `message`, float32 [m], as int32 [words], and the public copy
-        after them. A first message becomes the copy, which the neighbours fetch whole."""
+        """Return the changes to send for `message`, float32 [m], as int32 [words], and this peer's
+        public copy after them. Without a `copy`, the message becomes the first one."""
         if copy is None:
             copy = Copy(message.clone(), NO_PLACES)
         changes = self._changes(message, copy.values)
@@ -98,7 +97,7 @@ class TopK:
         return True
 
     def encode(self, copy: Copy, changes: Tensor) -> Tensor:
-        """A whole copy with its last changes, int32 [words]."""
+        """Encode a whole copy as int32 [words], for a neighbour that lacks it."""
         return torch.cat([copy.values.view(torch.int32), changes])
 
     def decode(self, whole: Tensor) -> Copy | None:

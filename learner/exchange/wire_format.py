@@ -1,7 +1,7 @@
 """Converts a message to the bytes that cross the network, and back.
 
-The bytes are the message's fields (`SentValues`), one after the other, without a header. A field
-has its own codec (`learner.exchange.codecs`), or else the job's `gossip.wire`.
+The bytes are the message's fields, one after the other, without a header. A field has its own
+codec, or else the one that the job names in `gossip.wire`.
 
 Successive fields with the same codec are encoded together, as one *section*, so one block of int8
 can span two fields. For example, with `wire = "int8"`, a model with BatchNorm has an int8 section
@@ -29,7 +29,7 @@ class WireFormat:
     """The format of a job's messages, float32 [m] each."""
 
     def __init__(self, wire: str, part: SentValues, *, seed: int) -> None:
-        """`wire` is "fp32", "bf16" or "int8"."""
+        """`wire` is "fp32", "bf16" or "int8". `part` lists the sent fields, with their ranges."""
         self._values = part.values
         self._seed = seed
         # Each section's codec, and its range in the message.
@@ -37,7 +37,7 @@ class WireFormat:
         for field, span in part.spans():
             codec = CODECS[field.codec or wire]
             start = span.start
-            if self._sections and self._sections[-1][0] is codec:
+            if self._sections and self._sections[-1][0] is codec:  # extend the last section
                 start = self._sections.pop()[1].start
             self._sections.append((codec, slice(start, span.stop)))
         # The number of bytes of each section.
@@ -48,7 +48,9 @@ class WireFormat:
 
     @classmethod
     def of_model(cls, wire: str, values: int, *, exact: int, seed: int) -> WireFormat:
-        """The format of one model, whose last `exact` values are averaged buffers."""
+        """The format of a message that has just one model, in a single fragment. Its last `exact`
+        values are buffers, such as BatchNorm statistics, and are not rounded.
+        """
         return cls(wire, SentValues.packed(Fragments(1, values - exact, exact), [MODEL]), seed=seed)
 
     @torch.inference_mode()
@@ -60,8 +62,8 @@ class WireFormat:
         round: int,
         out: memoryview | None = None,
     ) -> memoryview:
-        """Encode messages into `out`, or into new memory. `part` is the index of the sender's part
-        of the data; together with `round`, it seeds the random rounding.
+        """Encode messages into `out`, or into new memory. Here `part` is the index of the sender's
+        part of the data. With `round`, it seeds the random rounding.
         """
         if out is None:
             out = memoryview(bytearray(len(messages) * self.size_bytes))
@@ -81,7 +83,7 @@ class WireFormat:
         return [self._message(data) for data in split(payload, [self.size_bytes] * count)]
 
     def decode(self, payload: Received, count: int) -> Tensor:
-        """Decode the `count` messages in a payload at once, into float32 [count, m]."""
+        """Like `messages`, for a caller that needs them as one tensor, float32 [count, m]."""
         return stacked(self.messages(payload, count), self._values)
 
     def _message(self, data: Buffer) -> Vector:
@@ -114,10 +116,10 @@ def split(payload: Received, sizes: Sequence[int]) -> list[Buffer]:
 def inbox_view(
     payload: Received, senders: int, values: int, dtype: torch.dtype = torch.float32
 ) -> Tensor:
-    """The payload as [senders, values] of type `dtype`, without a copy if it is in one part. Raises
-    LearnerError (layout) if its length is wrong."""
+    """Read a payload of raw values, without a codec, as [senders, values]. A single buffer is not
+    copied. Raises LearnerError (layout) if its length is wrong."""
     parts = split(payload, [dtype.itemsize * values] * senders)
-    if not parts or not values:
+    if not parts or not values:  # `frombuffer` refuses an empty buffer
         return torch.empty(senders, values, dtype=dtype)
     if not isinstance(payload, tuple):
         return torch.frombuffer(payload, dtype=dtype).view(senders, values)
