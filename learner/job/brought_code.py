@@ -23,7 +23,7 @@ from learner.schema import Problem, SchemaError
 
 NAME = re.compile(r"[A-Za-z_][\w-]*\.py:[A-Za-z_]\w*")
 MAX_CODE = 200_000  # in characters; limited because an owner has to read the code
-MAX_CAUSES = 10  # how far a chain of exceptions is followed
+MAX_CAUSES = 10  # how far a chain of exceptions is followed; it may be a cycle
 SANDBOX = (
     "; a job's code runs in a sandbox, without the network and most files. Name pretrained weights"
     " in the job's model.base, and other files in each peer's learner.code_reads"
@@ -56,7 +56,9 @@ def sandbox_hint(error: BaseException) -> str:
 
 
 def with_code(table: dict[str, Any], read: Callable[[str], str]) -> dict[str, Any]:
-    """If a job's table names a code file, return it with `read(file name)` as `model.code`."""
+    """Add `read(file name)` as `model.code` to a job's parsed TOML, if that names a code file and
+    lacks its text. `beside` makes a `read` for a job on disk.
+    """
     model = table.get("model")
     if not isinstance(model, dict) or "code" in model or not is_brought(str(model.get("name"))):
         return table
@@ -89,7 +91,7 @@ def check_code(name: str, code: str, attached: str, source: str) -> list[Problem
             return []
         hint = 'name what makes the model, as in name = "net.py:Net"'
         return [Problem(source, "model.code", "is not named by model.name", hint)]
-    if attached:
+    if attached:  # the text is not here, so only the form of its hash can be checked
         is_hash = re.fullmatch("[0-9a-f]{64}", attached) is not None
         problem = Problem(source, "model.attached", "must be a SHA-256 hash; leave it out")
         return [] if is_hash and not code else [problem]
@@ -101,6 +103,7 @@ def check_code(name: str, code: str, attached: str, source: str) -> list[Problem
         hint = "install it at each site as a package, and name it as package.module:factory"
         return [Problem(source, "model.code", f"has more than {MAX_CODE:,} characters", hint)]
     for number, line in enumerate(code.split("\n"), 1):
+        # Windows' line ends and tabs hide nothing, although `isprintable` refuses them.
         text = line.removesuffix("\r").replace("\t", " ")
         if not text.isprintable():
             hidden = next(character for character in text if not character.isprintable())

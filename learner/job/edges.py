@@ -2,12 +2,12 @@
 
 An edge has one of three forms:
 
-    "hospital-a hospital-b"          they mix with each other; `gossip.mixing` gives the weights
+    "hospital-a hospital-b"          they mix, with weights from the rule in `gossip.mixing`
     "hospital-a hospital-b 0.3"      each gives the other's model the weight 0.3
     "hospital-a -> hospital-b 0.3"   directed: only hospital-b mixes in the model of hospital-a
 
-A peer is given by its name (without spaces) or its full id. A peer's own weight is 1 minus the
-weights of its edges. No I/O.
+A peer is given by its name (without spaces) or its full id. Its own model's weight is 1 minus the
+weights that it gives to others.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ from gossipd.inputs.limits import amount
 from learner.schema import Problem, SchemaError
 
 FORM = '"A B", "A B WEIGHT" or "A -> B WEIGHT"'
-SUM_TOLERANCE = 1e-9
-MAX_NETWORK_BYTES = 1 << 20  # five times the JSON of the most edges that fit into a job
+SUM_TOLERANCE = 1e-9  # rounding may take a peer's weights this far above 1
+# The limit of the JSON for `edges_of`: five times what the most edges that fit into a job need.
+MAX_NETWORK_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +80,7 @@ def peer_names(texts: Sequence[str], count: int) -> tuple[str, ...]:
 
 
 def check_edges(texts: tuple[str, ...]) -> list[str]:
-    """Every mistake in the edges of a job."""
+    """List every mistake in a job's edges, as a text for the user."""
     edges = []
     problems = []
     for text in texts:
@@ -107,9 +108,10 @@ NETWORK_FORM = '{"nodes": [{"id": "a", "neighbors": [{"id": "b", "weight": 0.3}]
 
 
 def edges_of(text: str, *, source: str) -> tuple[str, ...]:
-    """Convert a JSON network file (see NETWORK_FORM) to a job's edges. Two peers get one undirected
-    edge if both directions have the same weight, and otherwise one directed edge for each weight.
-    Raises SchemaError.
+    """Convert a graph in JSON (NETWORK_FORM) to a job's edges. Raises SchemaError.
+
+    Each node lists the weights that it gives to its neighbours' models. Two peers get one
+    undirected edge if both directions have the same weight, and otherwise directed ones.
     """
     if len(text) > MAX_NETWORK_BYTES:
         limit = f"is larger than {amount(MAX_NETWORK_BYTES)}, which is the limit"
@@ -146,7 +148,7 @@ def _neighbours(node: dict[str, Any]) -> dict[str, float]:
 def _id(entry: dict[str, Any]) -> str:
     name = entry["id"]
     if not isinstance(name, str) or not name or name.split() != [name]:  # no white space
-        raise TypeError
+        raise TypeError  # `edges_of` words the message
     return name
 
 

@@ -1,8 +1,7 @@
-"""Lists the fields of each algorithm's message: named vectors and scalars, such as the model.
+"""Lists the fields of each algorithm's message.
 
 From the fields, the job's checks derive which other settings an algorithm supports, such as
-fragments or personal layers. `learner.model.sent_values` gives the fields their places in a
-message, and `learner.exchange.wire_format` encodes them.
+fragments or personal layers. docs/programming/algorithms.md describes the algorithms.
 """
 
 from __future__ import annotations
@@ -29,7 +28,9 @@ class Kind(Enum):
 
 
 class Update(Enum):
-    """What has changed the sent model in this round."""
+    """What has changed the sent model in this round: the local steps alone, or an outer optimizer
+    that takes their result as its gradient.
+    """
 
     STEPS = auto()
     OUTER_OPTIMIZER = auto()
@@ -37,12 +38,12 @@ class Update(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """A vector or a scalar in a message."""
+    """How one field is sent and mixed."""
 
     name: str
     kind: Kind
     codec: str = ""
-    """The field's own codec, or '' for the job's `gossip.wire`."""
+    """The encoding of the field's values, or '' for the job's `gossip.wire`."""
     update: Update | None = None
     """Set only for a model that contains all of the round's training; None for other fields."""
     why_whole: str = ""
@@ -61,10 +62,11 @@ MODEL = Field("model", Kind.STATE)
 TRAINED_MODEL = replace(MODEL, update=Update.STEPS)
 ROUND_MODEL = Field("model", Kind.ROUND)  # a model whose mean is only one input of the next model
 TRACKER = Field("tracker", Kind.ROUND)
+# `scaffold`'s tracker, whether the sender has one, and the logarithm of its norm.
 MEAN_GRADIENT = Field("gradient", Kind.ROUND, "fast int8")
 HAS_GRADIENT = exact("has gradient")
 LOG_NORM = exact("log norm")
-# The age determines the mixing weights.
+# How much training a model has had. Gossip learning mixes by it, and not by the graph's weights.
 AGE = exact("age", why_whole="an age belongs to a whole model")
 
 # Texts for `why_whole`, which end the message "NAME needs whole messages: …".
@@ -100,19 +102,19 @@ def why_whole(fields: Fields) -> str:
 
 
 def is_one_model(fields: Fields) -> bool:
-    """Whether neighbours can keep a copy of the message, so that only its changes travel."""
+    """Whether neighbours can keep a copy of the message, as top-k compression needs."""
     return [field.kind for field in fields] == [Kind.STATE] and not why_whole(fields)
 
 
 def mixes_by_graph(fields: Fields) -> bool:
-    """Whether the next model is the mean of the peers' trained models, by the graph's weights."""
+    """Whether the next model is the mean of the peers' trained models, by the graph's weights. Then
+    an idle peer can adopt its partners' mean.
+    """
     return any(field.update for field in fields) and AGE not in fields
 
 
 def averages_updates(fields: Fields) -> bool:
-    """Whether the algorithm needs only the mean of the trained models, as secure aggregation gives
-    it. That is `mixes_by_graph`, without a field that needs whole messages.
-    """
+    """Whether the algorithm needs only the mean update, as secure aggregation gives it."""
     return mixes_by_graph(fields) and not why_whole(fields)
 
 

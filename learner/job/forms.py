@@ -1,7 +1,7 @@
 """The forms of a round's messages, and the row by which a peer mixes them.
 
-A form says what a message's bytes are, and how they enter the mean. The form of a peer's own
-message selects the way of mixing; `docs/reference/architecture.md` has a table of these ways.
+A form also says how a message enters the mean. With a plan, peers send changes of the joint model
+(`JointForm`), or of public copies that their neighbours keep (`CopyForm`).
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ import msgspec
 
 
 class _Form(msgspec.Struct, frozen=True, tag=True):
-    """A form travels to the learner with the name of its class."""
+    """`tag` makes msgspec send the class's name, by which the learner decodes a form."""
 
 
 class Whole(_Form, frozen=True):
-    """The algorithm's whole message, in the job's `gossip.wire`."""
+    """The algorithm's whole message, in the number format that `gossip.wire` names."""
 
 
 class TopKChanges(_Form, frozen=True):
@@ -36,11 +36,11 @@ class ChangesOfJoint(_Form, frozen=True):
 
 
 class WholeForCopy(_Form, frozen=True):
-    """The whole message of a peer that keeps copies of its own and its neighbours' weights."""
+    """A whole message where public copies are kept. It begins or repairs the sender's copy."""
 
 
 class ChangesOfCopy(_Form, frozen=True):
-    """Compressed changes of the sender's copy with this name."""
+    """Compressed changes of the sender's public copy. `name` identifies the copy."""
 
     name: str
 
@@ -48,7 +48,7 @@ class ChangesOfCopy(_Form, frozen=True):
 class MinusOwnEarlier(_Form, frozen=True):
     """A whole message that lacks the receiver's newest steps, which averaging would partly undo. So
     the receiver adds weight × (this message − an earlier message of its own). In a sync job, the
-    row's other weights sum to 1 without this one."""
+    sender is idle, and the other weights of the `MixingRow` sum to 1 without this one."""
 
 
 class Unweighted(_Form, frozen=True):
@@ -61,13 +61,13 @@ Compressed = ChangesOfJoint | ChangesOfCopy
 Form = Whole | TopKChanges | JointForm | CopyForm | MinusOwnEarlier | Unweighted
 
 
-# A daemon tells its partners the form as a text, in the field `form` of its note `Announce`.
+# A daemon announces its message's form as a text: WHOLE, OF_COPY and a name, a digest, or ''.
 WHOLE = "whole"
 OF_COPY = "copy "
 
 
 def text_of(form: Form) -> str:
-    """Write a form as that text. Only the forms of a plan need one; all others give ''."""
+    """Write a form as that text. For '', the receiver derives the form from its own state."""
     match form:
         case ChangesOfJoint(digest):
             return digest
@@ -77,7 +77,7 @@ def text_of(form: Form) -> str:
 
 
 def form_in(text: str) -> Form:
-    """Read the result of `text_of`; '' gives `Whole`."""
+    """Read the result of `text_of`."""
     if text.startswith(OF_COPY):
         return ChangesOfCopy(text.removeprefix(OF_COPY))
     if text == WHOLE:
@@ -92,7 +92,7 @@ class MixingRow:
     own_weight: float = 1.0
     weights: Mapping[str, float] = field(default_factory=dict)
     own_form: Form = field(default_factory=Whole)
-    forms: Mapping[str, Form] = field(default_factory=dict)  # `Whole` may be left out
+    forms: Mapping[str, Form] = field(default_factory=dict)  # a missing sender has `Whole`
     # The own earlier message for each sender that is mixed as `MinusOwnEarlier`.
     earlier: Mapping[str, bytes | bytearray | memoryview] = field(default_factory=dict)
 

@@ -1,14 +1,14 @@
 """Computes the plan for slow lines from measured times, as a pure function.
 
-The plan has each owner's bits for a weight, and the span of a turn. Only a job's fixed plan has
-overlap: it gains little, and with it the script never holds exactly the joint model.
+The plan has the bits that each owner sends for a weight, and the span of a turn. It never chooses
+overlap, which gains little, and keeps a script from holding exactly the joint model.
 
 The aim is the joint model's quality after a given time. As the lines get slower, the plan uses:
 - nothing, if whole messages are quick enough;
 - compression, down to ENOUGH_BITS;
 - longer turns, until a turn takes TURN_EXCHANGES times as long as an exchange;
 - fewer bits, if an exchange would take longer than the longest possible turn;
-- waiting, once the bits for each step are at their minimum.
+- waiting for the transfer, once fewer bits would be too few for the turn's steps.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from statistics import fmean
 
 from learner.job.sections.plan import MAX_BITS, MAX_FIXED_ROUNDS
 
-# Messages stay uncompressed if steps take this fraction of the time even so, or if the exchange is
+# Messages stay whole if training steps still take GOOD_SHARE of the time, or if the exchange is
 # shorter than NEGLIGIBLE_S. So a small model on one machine gives the same result in every run.
 GOOD_SHARE = 0.8
 NEGLIGIBLE_S = 0.5
@@ -30,12 +30,12 @@ STEPS_SHARE = 0.88  # a message exceeds ENOUGH_BITS only if steps still take thi
 NO_STEPS_S = 1e-6  # a round with less time in steps than this counts as having no steps
 # Bits for each weight in one message. Below this, longer turns give better models than fewer bits.
 ENOUGH_BITS = 3.0
-# The minimum bits for each weight and training step: for the mean of all owners, and for a single
-# owner.
+# A message has at least so many bits for each weight and each step of its turn, up to ENOUGH_BITS:
+# on average over the owners, and for each single owner.
 MIN_MEAN_BITS = 0.12
 MIN_OWN_BITS = 0.08
 TURN_EXCHANGES = 2.0  # from 1 to 3, the models are about equally good
-MIN_EXCHANGES = 25  # in a run
+MIN_EXCHANGES = 25  # turns stay short enough for a run to have this many exchanges
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +47,7 @@ class Workload:
     round_steps: int  # the steps in one round
     rounds: int  # the rounds of the whole run
     can_span: bool  # whether the plan may put several rounds between two exchanges
-    # False if the clock or the data end a round, which may then have far more than `round_steps`
-    # steps.
+    # False if a round ends by the clock or with the data, and so may exceed `round_steps` by far.
     counts_steps: bool = True
     can_compress: bool = True
 
@@ -70,12 +69,12 @@ class Plan:
 
     bits: tuple[float, ...] = ()  # the bits for each weight, by owner; () for no compression
     rounds: int = 1  # the rounds between two exchanges
-    overlap: int = 0  # the steps that are taken during an exchange
+    overlap: int = 0  # in steps; only a plan that the job fixes can have any
 
 
 def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     """Return the owners' plan. All members get the same one from the same measurements."""
-    round_s = max(owner.steps_s for owner in owners)
+    round_s = max(owner.steps_s for owner in owners)  # all wait for the slowest
     whole_work_s = max(owner.whole_work_s for owner in owners)
     # The time for one exchange of uncompressed messages.
     whole_s = whole_work_s + workload.whole_bytes / min(owner.rate for owner in owners)
@@ -93,8 +92,9 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
         wanted = math.ceil(TURN_EXCHANGES * exchange_s / round_s)
         rounds = max(1, min(wanted, longest_span(workload.rounds)))
     turn_s = rounds * round_s
-    # A transfer may take `free_s`, which leaves the steps their STEPS_SHARE. It may take longer to
-    # carry ENOUGH_BITS, but not longer than the turn, unless the minimum bits need that.
+    # A transfer may always take `free_s`, because the steps then keep STEPS_SHARE of the time. To
+    # carry ENOUGH_BITS, it may take as long as the turn. To carry the minimum bits, it has no
+    # limit.
     free_s = turn_s * (1 / STEPS_SHARE - 1) - work_s
     steps = rounds * workload.round_steps if workload.counts_steps else math.inf
     transfer_s = _with_minimum_bits(max(free_s, min(enough_s, turn_s)), speeds, steps)
@@ -102,14 +102,14 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     if not (workload.can_compress and saves_time):
         return Plan((), rounds)
     # Each owner sends the bits that fit into `transfer_s`, but more than ENOUGH_BITS only within
-    # `free_s`. Otherwise a fast owner would fill the wait for a slow one, whose line would have to
-    # receive that too.
+    # `free_s`. Otherwise a fast owner would send more while it waits for a slow one, and the slow
+    # line would have to receive all that.
     fitting = (min(speed * transfer_s, max(ENOUGH_BITS, speed * free_s)) for speed in speeds)
     return Plan(tuple(round(min(MAX_BITS, bits), 2) for bits in fitting), rounds)
 
 
 def longest_span(rounds: int) -> int:
-    """Return the most rounds that an automatic plan puts into a turn, in a run of `rounds`."""
+    """Return the largest span that `plan_exchange` chooses for a run of `rounds`."""
     return max(1, min(MAX_FIXED_ROUNDS, rounds // MIN_EXCHANGES))
 
 

@@ -68,22 +68,22 @@ PREPARING = "preparing"
 TEXTS[PREPARING] = "it prepares its records for the job's pretrained model, and joins afterwards"
 UNMASKED = "unmasked"
 TEXTS[UNMASKED] = "its owner takes part in jobs with secure aggregation only"
-# The two stages of `daemon.job.round.stalls`.
+# Rounds first wait for a peer without progress (STALLED), and then go on without it (SKIPPED).
 STALLED = "stalled"
 SKIPPED = "skipped"
 TEXTS[STALLED] = "it makes no progress"
 TEXTS[SKIPPED] = "it makes no progress, and rejoins when it does"
-# The two kinds of withdrawal (`daemon.job.posting.withdrawals`), which are announced separately. As
-# its reason code, such a peer sends STOPPED, which earlier releases can read.
+# The two kinds of withdrawal, which have a notice of their own. As its reason code, such a peer
+# sends STOPPED, which earlier releases can read.
 DECLINED = "declined"
 WITHDRAWN = "withdrawn"
 TEXTS[DECLINED] = "its owner has declined"
 TEXTS[WITHDRAWN] = "its owner has withdrawn"
-# A text without a code, for a peer that has announced that its script is coming.
+# The receiver itself chooses this text, without a code, for a peer whose script is about to start.
 SCRIPT_STARTS = "its script has not attached yet"
 UNKNOWN = "for a reason that this version does not know"
 ANOTHER = "(one of the job's)"  # shown in place of a column name that is not in the job
-MAX_SHOWN = 3
+MAX_SHOWN = 3  # further reasons of a peer are only counted
 
 
 def reason(code: str, column: str = "") -> str:
@@ -97,7 +97,9 @@ def joined(reasons: Iterable[str]) -> str:
 
 
 def about(name: str, text: str) -> str:
-    """Make a sentence of a member's name and the text of its reason."""
+    """Make a sentence of a member's name and its reason's text. A member that will soon join is
+    only "not ready".
+    """
     is_coming = text in (SCRIPT_STARTS, TEXTS[PREPARING])
     return f"{name} is not ready: {text}" if is_coming else f"{name} does not train: {text}"
 

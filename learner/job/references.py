@@ -1,7 +1,7 @@
 """Loads a user's code that a job names by a code reference, or whose source text is in the job.
 
 The code can be a model factory, a data source, an algorithm, an aggregation rule, an attack or a
-topology (docs/programming/algorithms.md). The daemon calls topologies itself.
+topology. An argument `kind` is the kind of LearnerError to raise, such as "model" or "data".
 
 Importing a module runs its code. So the daemon first checks that the owner has allowed the
 reference; this module does not check that again.
@@ -31,6 +31,7 @@ CODE_REFERENCE = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*")
 
 def is_code_reference(name: str) -> bool:
     """Whether `name` is `package.module:attribute` rather than a built-in name or `kind:path`."""
+    # Built-in data sources and models, such as `csv:patients`, can look like a code reference.
     kind = name.partition(":")[0]
     return kind not in ("torchvision", "folder", "npz", "csv") and bool(
         CODE_REFERENCE.fullmatch(name)
@@ -40,8 +41,8 @@ def is_code_reference(name: str) -> bool:
 def load(reference: str, *, kind: Kind) -> Callable[..., Any]:
     """Import and return the callable that `package.module:name` refers to.
 
-    Raises LearnerError of `kind` if the module is missing, fails while it is imported, or has no
-    callable with that name.
+    Raises LearnerError if the module is missing, fails while it is imported, or has no callable
+    with that name.
     """
     module_name, _, name = reference.partition(":")
     try:
@@ -57,12 +58,13 @@ def load(reference: str, *, kind: Kind) -> Callable[..., Any]:
 
 def load_text(reference: str, text: str, *, kind: Kind) -> Callable[..., Any]:
     """Run the source `text` as a module, and return the callable that `FILE.py:name` refers to.
-    Raises LearnerError of `kind` if the text fails (with the line number), or lacks the name.
+    Raises LearnerError if the text fails (with the line number), or lacks the name.
     """
     file, _, name = reference.partition(":")
     module = ModuleType(BROUGHT)
     module.__file__ = file
-    # Errors then show the line, and `inspect` finds the source, which some of PyTorch needs.
+    # No such file exists here. With the text in `linecache`, tracebacks show its lines, and
+    # `inspect` finds the source, which parts of PyTorch need.
     linecache.cache[file] = (len(text), None, text.splitlines(keepends=True), file)
     sys.modules[BROUGHT] = module  # dataclasses and pickle look there
     try:
@@ -80,7 +82,7 @@ def load_text(reference: str, text: str, *, kind: Kind) -> Callable[..., Any]:
 
 
 def attribute(module: ModuleType, name: str, *, reference: str, kind: Kind) -> Callable[..., Any]:
-    """The callable `name` in a module. Raises LearnerError of `kind` if there is none."""
+    """The callable `name` in a module. Raises LearnerError if there is none."""
     try:
         member = getattr(module, name)
     except AttributeError:
@@ -110,7 +112,7 @@ def calling(reference: str) -> Iterator[None]:
         raise
     except (Exception, SystemExit) as error:
         message = Message(f"{reference} failed: {type(error).__name__}: {error}")
-        if isinstance(error, TypeError):
+        if isinstance(error, TypeError):  # probably the code expects other arguments
             manual = Remedy(
                 "gossipd manual algorithms shows how it is called", page="tell its author"
             )
@@ -121,7 +123,9 @@ def calling(reference: str) -> Iterator[None]:
 def check_tensor(
     returned: Any, shape: Iterable[int], who: str, wanted: str = "torch.float32"
 ) -> None:
-    """Raise LearnerError (job) unless the code `who` returned this shape and the `wanted` dtype."""
+    """Raise LearnerError (job) unless the code `who` returned this shape and the `wanted` dtype.
+    The dtype is a text, because the daemon imports this module to call topologies.
+    """
     dtype = getattr(returned, "dtype", type(returned).__name__)
     actual_shape = list(getattr(returned, "shape", ()))
     if str(dtype) != wanted or actual_shape != list(shape):
@@ -132,7 +136,9 @@ def check_tensor(
 
 
 def check_code(question: CheckCode) -> None:
-    """Check that each reference can be loaded, which runs its code. Raises LearnerError (job)."""
+    """Load each reference of a job that is being submitted, to find mistakes early. For `FILE.py`,
+    `question.code` has the text. Raises LearnerError (job).
+    """
     for reference in question.references:
         if reference.partition(":")[0].endswith(".py"):
             load_text(reference, question.code, kind="job")

@@ -31,7 +31,7 @@ from learner.schema import Problem, SchemaError
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """`gossipd lab run`. Returns the exit status."""
+    """Return the command's exit status. For a single file, errors are raised instead."""
     options = Options(
         folder=arguments.out or STORE,
         again=arguments.again,
@@ -61,12 +61,14 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _checked(files: Sequence[Path], data_dir: str) -> tuple[list[CheckedFile], dict[Path, str]]:
-    """Return the valid experiments, and an error text for each other file."""
-    checked_files: dict[str, CheckedFile] = {}
+    """Read the files. Return the valid experiments, and an error text for each other file."""
+    checked_files: dict[str, CheckedFile] = {}  # by the experiment's name
     mistakes = {}
     for file in files:
         try:
             checked = CheckedFile.of(file, data_dir)
+            # In each run, the simulated faults and Byzantine peers must be possible with the number
+            # of peers. There is one peer for each part.
             for spec in checked.todo:
                 spec.conditions.check(spec.job.partition.parts)
                 spec.liars.check(spec.job.partition.parts)
@@ -89,6 +91,7 @@ def _run_queue(
     """Run all experiments and print their results. Returns the files of those that failed."""
     failed = []
     for number, checked in enumerate(checked_files, 1):
+        # With `as_json`, each experiment prints one line, which begins with these entries.
         head = {"file": str(checked.file), "experiment": checked.experiment.name}
         if not as_json:
             title = f"{checked.file}: {checked.experiment.name} ({number} of {len(checked_files)})"
@@ -98,6 +101,7 @@ def _run_queue(
         # This includes errors of the user's own code, and a killed worker.
         except Exception as error:
             reason = str(error)
+            # The expected errors explain themselves. Any other needs its traceback.
             if not isinstance(error, LearnerError | SchemaError | OSError | sqlite3.Error):
                 traceback.print_exc()
                 reason = f"{type(error).__name__}: {error}"

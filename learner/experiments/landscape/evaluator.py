@@ -1,4 +1,4 @@
-"""Evaluates any vector with a job's network, on held-out samples or on one peer's own."""
+"""The evaluator for built-in jobs, and the interface that it shares with the one for scripts."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from learner.training.gradients import ManyPeers, OneModule, is_plain
 from learner.training.objective import Objective
 
 HELD_OUT = "held-out"
-SAMPLES = 500
+SAMPLES = 500  # the default limit of the samples on which a loss is computed
 AT_ONCE = 64  # the most vectors that callers evaluate at a time
 
 Samples = tuple[Tensor, Tensor]  # (inputs, targets)
@@ -33,13 +33,15 @@ SamplesT = TypeVar("SamplesT")
 
 
 class ModelLosses(Protocol[SamplesT]):
-    """The interface that a landscape needs. `Evaluator` and `ScriptEvaluator` implement it."""
+    """What a landscape needs of an evaluator. Each one has its own type of samples, SamplesT."""
 
     job: Job
     layout: Layout
 
     def samples(self, on: str = HELD_OUT, limit: int = SAMPLES) -> SamplesT:
-        """Select samples. `on` is "held-out", or "peer:K" with K from 0. Raises LearnerError."""
+        """Select at most `limit` samples. `on` is "held-out", or "peer:K" for the training samples
+        of peer K, from 0. Raises LearnerError.
+        """
 
     def describe(self, samples: SamplesT) -> str:
         """Describe the samples for the user, as in '500 samples'."""
@@ -58,7 +60,7 @@ def peer_in(on: str, peers: int) -> int:
 
 
 class Evaluator:
-    """Evaluates weight vectors with a job's network on its data."""
+    """Implements `ModelLosses`, and also gives the gradients that the measures need."""
 
     def __init__(
         self,
@@ -70,9 +72,11 @@ class Evaluator:
         run: Path | None = None,
         bases_dir: str = "",
     ) -> None:
-        """Load the job's data and build its network. `source` replaces the job's data source. For
-        `own`, `run` and `bases_dir`, see `dataset.load_job`. Raises LearnerError if the data or the
-        model cannot be used.
+        """Load the job's data and build its network. Raises LearnerError if either is unusable.
+
+        The keywords are for a real peer. `source` replaces the job's data source, and `own` has the
+        owner's settings for reading it. `run` is the folder of the run whose held-out records are
+        used, and `bases_dir` the folder of bases.
         """
         self.job = job
         self.dataset = data.load_job(job, source, data_dir, own, run, bases_dir=bases_dir)
@@ -84,8 +88,8 @@ class Evaluator:
         self.model: nn.Module = model_for(job, self.dataset)
         self.layout = networks.layout_of(self.model, job.model, shape)
         no_training_data = torch.empty(0, *shape), torch.empty(0, dtype=torch.long)
-        # `ManyPeers` evaluates many vectors at once, but only for some networks. `OneModule` takes
-        # any network, and loads one vector at a time.
+        # These classes of the trainer only evaluate here. `ManyPeers` takes many vectors at once,
+        # but needs a sequence of simple layers (`is_plain`). `OneModule` loads one at a time.
         self._compute: ManyPeers | OneModule = (
             ManyPeers(self.model, self.layout, *no_training_data, self.objective)
             if is_plain(self.model)
@@ -95,7 +99,7 @@ class Evaluator:
         )
 
     def samples(self, on: str = HELD_OUT, limit: int = SAMPLES) -> Samples:
-        """Choose at most `limit` held-out or training samples, the same in every call."""
+        """Choose at random, but the same samples in every call, so that losses are comparable."""
         dataset = self.dataset
         x = dataset.x_test
         y = dataset.y_test
@@ -107,16 +111,14 @@ class Evaluator:
         random = seeds.generator(self.job.seed, seeds.SHARED, f"samples {on}")
         kept = chosen[torch.randperm(len(chosen), generator=random)[:limit].sort().values]
         inputs = select(x, kept)
-        if not isinstance(inputs, Tensor):
+        if not isinstance(inputs, Tensor):  # they are on disk; epoch 0 has no augmentation
             inputs = inputs.read(torch.arange(len(kept)), 0)
         return inputs, y[kept]
 
     def describe(self, samples: Samples) -> str:
-        """Give the number of the samples, in words."""
         return f"{len(samples[1])} samples"
 
     def evaluate(self, vectors: Tensor, samples: Samples) -> list[Evaluation]:
-        """See `ModelLosses`."""
         if isinstance(self._compute, ManyPeers):
             return self._compute.evaluate(vectors, *samples)
         return [self._compute.evaluate(row[None], *samples)[0] for row in vectors]
@@ -144,6 +146,7 @@ class Evaluator:
             parameters = [p for p in model.parameters() if p.requires_grad]
             loss = self.objective.loss(model(x), y)
             gradients = dict(zip(parameters, torch.autograd.grad(loss, parameters), strict=True))
+            # The flat vector begins with all parameters, also the frozen ones, which get zeros.
             ordered = map(model.get_parameter, self.layout.names[: self.layout.parameters])
             rows = [gradients.get(p, torch.zeros_like(p)).flatten() for p in ordered]
         flat = torch.zeros(self.layout.dimension)

@@ -28,9 +28,8 @@ class Plane:
     low: tuple[float, float]  # the corner of the shown area with the lowest (a, b)
     high: tuple[float, float]  # the opposite corner
     positions: dict[str, list[tuple[float, float]]]  # the coordinates of named models
-    # The minimum and maximum of the last k values, float32 [2, k], which are buffers such as
-    # BatchNorm statistics. They are clamped to this range, because extrapolation could make a
-    # variance negative.
+    # A vector ends with buffers, such as BatchNorm statistics. `at` clamps them to this minimum and
+    # maximum, float32 [2, buffer values], because extrapolation could make a variance negative.
     buffer_range: Tensor | None = None
 
     def at(self, points: Tensor) -> Tensor:
@@ -55,10 +54,11 @@ def random_plane(model: Tensor, layout: Layout, seed: int) -> Plane:
 
 def normalised(direction: Tensor, model: Tensor, layout: Layout) -> Tensor:
     """Scale each *filter* of a direction, the weights of one output channel or neuron, to the norm
-    of the model's filter. Both are float32 [d]. The result is 0 for buffers, and for tensors with
-    one dimension, such as biases.
+    of the model's filter. Both are float32 [d]. As in Li et al., the result is 0 for buffers, and
+    for tensors with one dimension, such as biases.
     """
     pieces = []
+    # `parts` cuts a vector into its tensors: first `layout.parameters` parameters, then buffers.
     for number, (part, weights) in enumerate(
         zip(layout.parts(direction), layout.parts(model), strict=True)
     ):
@@ -86,8 +86,9 @@ def plane_through(models: Tensor, names: list[str]) -> Plane:
 
 
 def principal_plane(paths: dict[str, Tensor]) -> tuple[Plane, float]:
-    """Find the plane of the two largest principal components of all models. Each path is a sequence
-    of models, float32 [k, d]. Also return the fraction of the variance that lies in the plane.
+    """Find the plane of the two largest principal components of all models. Each named path has a
+    model's course over k rounds, float32 [k, d]. Also return the fraction of the variance that lies
+    in the plane.
     """
     models = torch.cat(list(paths.values())).double()
     origin = models.mean(0)

@@ -39,6 +39,7 @@ def find_stored(
     """
     by_settings: dict[str, list[StoredRun]] = {}
     for run in reversed(results.runs()):  # the newest of equal runs counts
+        # `run.spec` has its settings as they are read today, and `run.written` as they were stored.
         by_settings.setdefault(_settings(run.spec, run.written.threads), []).append(run)
     stored_keys: list[str | None] = []
     unusable: Counter[str] = Counter()
@@ -58,10 +59,13 @@ def find_stored(
 
 
 def _settings(spec: Spec, threads: int | None) -> str:
-    """All that the results depend on, except the data."""
+    """Return a text of all that the results depend on, except the data. The number of torch's
+    `threads` belongs to that, because it can change the rounding.
+    """
     training = spec.job.training
     # 0 and 1 mean the same in a simulation.
     training = replace(training, evaluate_every=training.evaluate_every or 1)
+    # Neither the run's `point` in the grid, which only labels it, nor the data's folder matters.
     spec = replace(spec, job=replace(spec.job, training=training), point={}, data_dir="")
     table = asdict(spec) | {"job": as_table(spec.job)}
     return json.dumps([table, threads], sort_keys=True)
@@ -71,7 +75,8 @@ def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
     """Return why a stored run with the settings of `spec` cannot be its result, or ''."""
     if _was_corrected(run):
         return CORRECTED
-    # `run.job` differs from `run.spec.job` if the storing release chose frozen layers another way.
+    # `run.job` differs from `run.spec.job` if the storing release had another rule for choosing the
+    # frozen layers. That matters only for a user's own model, which a code reference names.
     if run.job != run.spec.job and is_code_reference(spec.job.model.name):
         return OTHER_HEAD
     if not run.key:  # without a key, nothing shows whether local files are still the same
@@ -85,8 +90,8 @@ def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
 def _possible_key_settings(run: StoredRun) -> Iterator[Written]:
     """Yield each form of the settings from which a run's key may have been computed."""
     yield (written := run.written)
-    # The earliest releases stored neither `code` nor a key. Release 0396abb gave such runs a key,
-    # and used its own defaults for the settings that they lack.
+    # `code` has the versions of gossipd and torch, and the earliest releases did not store it. The
+    # release of commit 0396abb gave their runs a key, with its defaults for the missing settings.
     if not run.code:
         training = {"start": "continue", **written.job["training"]}
         conditions = {"cuts": [], "slow": [], "slow_rounds": 5.0, **written.conditions}
@@ -94,21 +99,21 @@ def _possible_key_settings(run: StoredRun) -> Iterator[Written]:
 
 
 def _was_corrected(run: StoredRun) -> bool:
-    """Whether this release would compute other results for the run than the release that stored it
-    (tests/releases/differences.py).
-    """
+    """Whether a later correction of the simulation has changed this run's results."""
     job = run.spec.job
     conditions = run.spec.conditions
-    if run.spec.kind != "gossip":
+    if run.spec.kind != "gossip":  # a baseline, such as training alone
         return False
     is_async = job.training.mode == "async"
+    # Whether some lines are slow, and neighbours still mix over them, across several rounds.
     is_slow = bool(conditions.slow) and job.exchanges_over_rounds
     # Three releases call themselves 0.1.0, and only the last, 0396abb, has the setting "cuts". The
     # first two simulated async peers in another way. On slow lines, they never mixed with the
-    # algorithms that gained the trait "over_rounds" later.
+    # algorithms that have only since then learnt to mix across rounds (GAINED).
     if "cuts" not in run.written.conditions:
         has_gained = "over_rounds" in GAINED.get(job.algorithm.name, ())
         return is_async or (is_slow and has_gained)
-    # In 0396abb, `contraction` affected async and slow peers even if the algorithm ignores it.
+    # `contraction` is a setting of the algorithms that use Chebyshev acceleration. In 0396abb, it
+    # affected async and slow peers with the other algorithms too.
     ignores_contraction = job.algorithm.contraction > 0 and not job.accelerates
     return run.code.startswith("gossipd 0.1.0,") and ignores_contraction and (is_async or is_slow)

@@ -80,9 +80,9 @@ def _parameter_problems(
 
 
 def _fits(value: object, wanted: type) -> bool:
-    if isinstance(value, bool):
+    if isinstance(value, bool):  # Python counts it as an int
         return False
-    if wanted is list:
+    if wanted is list:  # None stands for the default
         return value is None or (
             isinstance(value, list) and all(_fits(element, float) for element in value)
         )
@@ -90,6 +90,7 @@ def _fits(value: object, wanted: type) -> bool:
 
 
 def _suggestion(wrong: object, known: Iterable[str], lead: str = "it can have") -> str:
+    """Return the end of a message: the most similar known name, or else `lead` and all of them."""
     names = list(known)
     close = difflib.get_close_matches(wrong, names, n=1) if isinstance(wrong, str) else []
     if not close and isinstance(wrong, str):
@@ -100,13 +101,15 @@ def _suggestion(wrong: object, known: Iterable[str], lead: str = "it can have") 
 
 
 def check_whole(rule: str, name: str, value: object, *, least: int = 0) -> None:
-    """Raises LearnerError (job) unless the parameter is a whole number ≥ `least`."""
+    """Raise LearnerError (job) unless the parameter `name` is a whole number ≥ `least`. A `rule`
+    calls this or `check_number` when it is built, because programs can build one without a job.
+    """
     if isinstance(value, bool) or not isinstance(value, int) or value < least:
         raise LearnerError("job", f"{rule}: {name} must be a whole number ≥ {least}, not {value!r}")
 
 
 def check_number(rule: str, name: str, value: object) -> None:
-    """Raises LearnerError (job) unless the parameter is a finite number ≥ 0."""
+    """Raise LearnerError (job) unless the parameter `name` is a finite number ≥ 0."""
     is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
     if not is_number or not (math.isfinite(value) and value >= 0):  # type: ignore[arg-type, operator]
         raise LearnerError("job", f"{rule}: {name} must be a finite number ≥ 0, not {value!r}")
