@@ -104,7 +104,7 @@ def test_a_failed_start_raises_its_reason(options, reason, exit_code):
 def test_an_interrupted_start_leaves_no_process(monkeypatch):
     pids = []
 
-    def interrupt(process, *_):
+    def interrupt(process, *_, **__):
         pids.append(process.pid)
         raise KeyboardInterrupt
 
