@@ -307,12 +307,10 @@ class LocalJob:
           version is no longer the current one.
         """
         async with self._submitting:
-            # Step 1: read the saved runs that the job might continue.
             related = self.experiments.related_versions(job)
             runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir, related)
             if copy_of and copy_of != self.run:
                 raise JobRejected("another job was submitted meanwhile, and that one stays")
-            # Step 2: derive the template for later runs, and fill in what the job leaves open.
             is_by_script = script is not None or bool(copy_of)
             template = self.templates.after(job, is_by_script=is_by_script)
             if not is_by_script:
@@ -320,9 +318,8 @@ class LocalJob:
             job = with_wire(job, self.spreader.wire_for(job).wire)
             job, choice = self.defaults.choose(job, runs, script)
             current = self.posted
-            # Step 3: ignore a script's fit, and keep the current run, in two cases: the fit changes
-            # nothing, or the run has already trained. But if `run_finder` has told the script to
-            # replace that run, go on.
+            # A script's fit keeps the current run if it changes nothing, or if the run has already
+            # trained, unless `run_finder` has told the script to replace that run.
             if script is not None and current and current.run != self.run_finder.replaced_run:
                 if current.job == job:
                     # Announce the new `Choice`, but keep the run length that was announced before.
@@ -331,7 +328,6 @@ class LocalJob:
                     return current
                 if self.templates.is_late_fit(job, runs):
                     return current
-            # Step 4: refuse a job that cannot continue the saved run, and otherwise post it.
             if reason := why_not_continued(job, runs):
                 raise JobRejected(reason)
             # `length_keys` says which settings of the run length the owner wrote. The members learn
@@ -355,7 +351,6 @@ class LocalJob:
         return posted
 
     async def _post(self, job: Job, choice: Choice, *, is_repeat: bool = False) -> PostedJob:
-        """Submit `job`, announce its `choice`, and order the final merge if that is needed."""
         posted = await self.spreader.submit(job, is_repeat=is_repeat)
         self.defaults.announce(posted, choice)
         # If the exchange is all or nothing, all peers have the same model anyway.
@@ -372,8 +367,7 @@ class LocalJob:
         self.local.touch()
 
     async def stop(self, stopped: bool) -> None:
-        """If `stopped` is true, save a checkpoint and end the learner. Otherwise let the learner
-        start again.
+        """If `stopped`, save a checkpoint and end the learner. Otherwise let it start again.
 
         The choice is stored for the next start of the daemon. Raises StoreFailed.
         """
@@ -493,8 +487,7 @@ class LocalJob:
         self.local.greeted_by.add(peer)  # after a timeout, do not wait again
 
     async def _provide(self, peer: str, want: Want) -> Blob:
-        """Check that the neighbour may have the blob, get it, and record it for the owner, who can
-        see what was sent to whom."""
+        """Each blob that leaves is recorded, so that the owner can see what was sent to whom."""
         if self.local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
         if not self.local.gate.may_fetch(peer, want.stream):
@@ -506,8 +499,7 @@ class LocalJob:
             if want.scope != self.run:
                 raise FetchFailed("another job is running here")
             raise FetchFailed(f"there is no stream {want.stream[:20]!r} in this job")
-        # Three kinds of blob need no learner: the study's statistics, the model of an earlier run
-        # of a script, and attachments.
+        # The study's statistics, the model of an earlier run and attachments need no learner.
         if want.stream in self.extension.streams:
             return await self.extension.provide(peer, want)
         if want.stream.partition(" ")[0] == EARLIER:
@@ -534,7 +526,6 @@ class LocalJob:
         return blob
 
     def _on_posted(self) -> None:
-        """Switch all components to the new current job, and restart the learner."""
         self.base.on_posted()
         self.provenance.on_posted()
         if (posted := self.board.posted) is not None:

@@ -84,9 +84,7 @@ class SlowExchanges:
         )
 
     async def provide(self, peer: str, stream: str) -> Blob:
-        """Return this peer's message to a neighbour that requests it (`Edges.provide`). Raises
-        FetchFailed.
-        """
+        """Return this peer's message to a neighbour that requests it. Raises FetchFailed."""
         if not self._job.exchanges_over_rounds:
             raise FetchFailed("this job has no exchanges over several rounds")
         if not self.edges.is_busy:
@@ -96,9 +94,7 @@ class SlowExchanges:
     # The steps of a round.
 
     def judge_own_line(self, number: int) -> None:
-        """Decide whether this peer's own line makes all connections slow in round `number`. It does
-        if the line is measured as slow, and some connection already counts as slow.
-        """
+        """Decide whether this peer's own line makes all connections slow in round `number`."""
         is_any_connection_slow = self._slow.is_own_slow or any(
             map(self._gathering.is_slow, self._partners)
         )
@@ -122,9 +118,8 @@ class SlowExchanges:
         self.edges.begin(slow_partners)
 
     async def keep_pace(self, began_s: float) -> None:
-        """If this peer's line and a partner's are slow, prolong the round to 1/EXCHANGE_ROUNDS of a
-        transfer, unless an exchange completes earlier. `began_s` is when the round's training
-        began.
+        """Prolong the round if this peer's line and a partner's are slow. `began_s` is when the
+        round's training began.
         """
         # Wait even if no exchange is open because all partners are busy. Otherwise this peer could
         # finish all rounds without any exchange.
@@ -144,8 +139,7 @@ class SlowExchanges:
         )
         if not is_plain or not self._partners or self._local.overlay.graph.topology.period > 1:
             return
-        # For each partner, take the later of two transfers: that of a round, and that of a
-        # background exchange.
+        # A partner's last transfer was either in a round or in the background.
         transfers = []
         for peer in self._partners:
             both = self._inbox.transfer(peer), self.edges.last_transfer(peer)
@@ -191,8 +185,8 @@ class SlowExchanges:
         return 1.0 if len(self._partners) == 1 else exchanged.weight
 
     def _on_completed(self, exchanged: Exchanged) -> None:
-        """Record a completed exchange. Its connection stops being slow if, at that speed, a round's
-        message would arrive in time.
+        """A connection stops being slow if, at this exchange's speed, a round's message would
+        arrive in time.
         """
         round = self._local.progress.position.round + 1
         duration_s = self._messages.on_exchanged(exchanged, round, len(self._local.view.states()))
@@ -216,8 +210,7 @@ class SlowExchanges:
         Neighbours of earlier releases announce no speed of their line, and always take the mean of
         the two models.
         """
-        # The neighbour's fraction of the pair's records; 1/2 if both count equally. With two open
-        # exchanges it is reduced to two thirds of that, so 1/2 becomes 1/3.
+        # The neighbour's fraction of the pair's records; 1/2 if both count equally.
         pair_weight = self._ratio(peer) / (1 + self._ratio(peer))
         is_reduced = self._are_several_slow and self.speeds.of(peer)
         return pair_weight * 2 / (1 + AT_ONCE) if is_reduced else pair_weight

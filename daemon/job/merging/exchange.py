@@ -136,7 +136,6 @@ class MergeExchange:
     # Messages and requests from neighbours.
 
     def on_note(self, peer: str, note: MergeStep | Fetched) -> None:
-        """Handle a neighbour's note that it offers its model, or has fetched this peer's model."""
         partner = self._partners[peer]
         if isinstance(note, MergeStep):
             partner.is_absent = False
@@ -176,8 +175,7 @@ class MergeExchange:
         limit_s: float,
         records: float = 0.0,
     ) -> Step:
-        """Run one step: offer this peer's model, and fetch the partners' models that differ from
-        it.
+        """Run one step: offer this peer's model, and fetch the partners' models that differ.
 
         - `outgoing`, `model`: the bytes of this peer's model, and its sketch and digest.
         - `row`: returns the partners, according to the current member table.
@@ -193,8 +191,7 @@ class MergeExchange:
         for peer in self._local.overlay.links:
             self._partners[peer].offered = self._local.view.merging(peer)
             self._send_note(peer, self._own_offer)
-        # Fetch each partner's model once, as soon as it offers a different one. `row` is called
-        # anew each time, because members come and go.
+        # `row` is called anew each time, because members come and go.
         began = trio.current_time()
         asked = set[str]()
         waits = self._local.progress.waits
@@ -218,7 +215,6 @@ class MergeExchange:
         return self._result(step, row)
 
     def _result(self, step: int, row: Callable[[], Row]) -> Step:
-        """Collect what a step has brought from the partners that `row` returns."""
         active = [peer for peer in row() if self._takes_part(peer)]
         # A model counts only if the partner has also fetched this peer's model, so that both sides
         # average the same pair.
@@ -245,13 +241,11 @@ class MergeExchange:
         )
 
     def _take(self, peer: str) -> Buffer:
-        """Return a partner's fetched model, and drop the reference to it here."""
         model = self._partners[peer].model
         self._partners[peer].model = bytearray()
         return model
 
     def _is_exchanged(self, peer: str) -> bool:
-        """Whether this peer and a partner have each other's models."""
         partner = self._partners[peer]
         own_offer = self._own_offer
         if own_offer is None:
@@ -289,9 +283,7 @@ class MergeExchange:
         return offered is not None and offered.step == step
 
     def _is_equal(self, peer: str) -> bool:
-        """Whether a neighbour's newest offer has this peer's sketch, and also its digest if both
-        have one.
-        """
+        """Whether a neighbour's newest offer shows this peer's model."""
         own_offer = self._own_offer
         offered = self._local.view.merging(peer)
         if own_offer is None or offered is None or not self._has_same_sketch(offered):

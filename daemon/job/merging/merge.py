@@ -67,7 +67,6 @@ class _Findings:
     has_equal_partner: bool = False
 
     def on_difference(self) -> None:
-        """Count anew, because a partner has sent a model that differs from this peer's."""
         self.equal_steps = 0
         self.has_equal_partner = False
 
@@ -164,9 +163,7 @@ class MergeAtEnd:
     async def _run_steps(
         self, skipped_steps: int, merged: MergeState, before_step: Callable[[], Awaitable[None]]
     ) -> _Findings:
-        """Run steps until the merge is over, and keep the count in `merged` up to date. Steps are
-        numbered from 1, and the first one here follows the `skipped_steps`.
-        """
+        """Steps are numbered from 1, and the first one here follows the `skipped_steps`."""
         findings = _Findings()
         step = skipped_steps
         while True:
@@ -212,9 +209,7 @@ class MergeAtEnd:
         return overlay.graph.exact or overlay.graph.topology
 
     def _is_over(self, steps: int, equal_steps: int) -> bool:
-        """Whether the merge is over after `steps` steps. `equal_steps` is the number of most recent
-        steps in which all partners had the same model as this peer.
-        """
+        """`equal_steps` counts the last steps in which all partners had this peer's model."""
         if not self._is_exact:
             members = len(self._local.overlay.graph.learners())
             return steps >= robust_exchanges(members) * self._fragments
@@ -265,7 +260,6 @@ class MergeAtEnd:
         return self._local.sizes.around(self._row(step), self._row(step))
 
     def _row(self, step: int) -> Row:
-        """Return this peer's partners in a step, as its row of the mixing matrix."""
         return self._graph.row(self._local.overlay.my_id, self._graph_index(step))
 
     async def _average(self, step: int, outcome: Step) -> float | None:
@@ -310,7 +304,6 @@ class MergeAtEnd:
         if weighs_by_records and not self._is_exact:
             _, weights = self._local.sizes.weights(row.keys() | partners, row, records)
             return weights
-        # Start with the graph's own weights. With masses, scale them by the partners' masses.
         degrees = {peer: len(self._graph.row(peer, self._graph_index(step))) for peer in records}
         _, weights = mixing_row(self._job.gossip.mixing, len(row), degrees, row)
         if weighs_by_records:

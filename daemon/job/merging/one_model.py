@@ -92,8 +92,6 @@ class OneModel:
         while trio.current_time() < until:
             if self._is_due():
                 await self.take()
-            # Wait for members that still merge, for the next try of a donor, or for outvoted
-            # neighbours.
             elif self._models.merging() or self._donors() or self._will_others_follow():
                 await self._until_news(until)
             else:

@@ -166,7 +166,7 @@ class Series:
         if limit is None:
             return None
         drop = MetricDrop(self._name, number, level, value, limit)
-        # It is a drop. Now decide whether a recent regrouping explains it.
+        # A recent regrouping may explain the drop.
         values_since = sum(round >= self.regrouped_round for round in self._rounds)
         # A peer that joined late needs MIN_VALUES before it can see an explosion. Its first losses
         # are those of its own data, and may be far below the joint model's.
@@ -309,7 +309,6 @@ class Collapse:
         return self._series[name].newest if name in self._series else None
 
     def _add_values(self, number: int, metrics: Mapping[str, float]) -> None:
-        """Add a round's values to the series of their metrics."""
         for name, value in metrics.items():
             if name not in self._series and len(self._series) < MAX_METRICS:
                 self._series[name] = Series(name)

@@ -148,9 +148,7 @@ class FinalFigures:
         local.run_table.put({outcome_key(self._row.versions[0]): encoded(outcome)})
 
     def _enter(self) -> Row:
-        """Find this run's row, or add one. If a round was newly trained, also delete the run's
-        stored outcome.
-        """
+        """Find this run's row, or add one."""
         store = self._local.run_table
         rows = read_rows(store)
         row = row_of(rows, self._run)

@@ -80,7 +80,6 @@ class Monitors:
         self._show()
 
     def add(self, result: RoundResult) -> None:
-        """Pass a round's result to all monitors, and update the warnings."""
         self._add(result)
         self._show()
 
@@ -138,7 +137,6 @@ class Monitors:
         return True
 
     def end_warning(self, kind: str) -> None:
-        """Remove a warning, because its reason is gone."""
         self._warnings.pop(kind, None)
 
     # Whether the run ends without the other peers.

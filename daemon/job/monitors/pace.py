@@ -63,9 +63,6 @@ class Pace:
         return self.has_partners and self.alone_rounds >= min(min_rounds, self.job.training.rounds)
 
     def add(self, result: RoundResult) -> Verdict:
-        """Check a round. The verdict has a warning while this peer is alone, or while its
-        connection or its local training is slow.
-        """
         self._count_alone(result)
         # A round that is replayed after a restart has no times, so only being alone is checked.
         if result.is_restored:

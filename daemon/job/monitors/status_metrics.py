@@ -34,7 +34,6 @@ def add_round(progress: Progress, result: RoundResult) -> None:
     """Update the status after a round. The metrics of the last evaluation stay until the next
     evaluation.
     """
-    # Step 1: the metrics.
     results = progress.results
     newest = {key: value for key, value in result.to_json().items() if value is not None}
     if result.reported:
@@ -45,7 +44,7 @@ def add_round(progress: Progress, result: RoundResult) -> None:
         results.counted = result.evaluation.counted if result.evaluation is not None else 0
     if result.evaluation is not None:
         _add_evaluation(results, result.evaluation, is_mixed=False)
-    # Step 2: how the time was spent. `partners_s` is the time lost while partners still trained.
+    # `partners_s` is the time lost while partners still trained.
     progress.round_at = time.time()
     round_s = result.round_s or 0.0
     partners_s = 0.0
@@ -60,7 +59,7 @@ def add_round(progress: Progress, result: RoundResult) -> None:
         )
     is_idle = progress.ending.has_script_ended and not result.steps_s
     progress.time_use.add(result, partners_s=partners_s, is_idle=is_idle)
-    # Step 3: the moving average of the time per round, which begins with its first value.
+    # The moving average begins with its first value.
     pace_s = round_s / (1 if result.is_merge else result.span)
     results.pace_s += (pace_s - results.pace_s) * (SMOOTHING if results.pace_s else 1.0)
 

@@ -140,7 +140,6 @@ class TimeReport:
         return "the transfers of models"
 
     def _transfer_remedy(self) -> str:
-        """Return the remedy for slow transfers: what makes them shorter or rarer."""
         job = self._job
         local = self._local
         if self._use.trouble:  # a warning of the exchange (`daemon.job.exchange.troubles`)
