@@ -84,8 +84,7 @@ class ApprovalKeeper:
         return self._local.sites.members_of_all(job.study.expected) - self.older()
 
     def _outside_study(self, job: Job, members: frozenset[str]) -> frozenset[str]:
-        """Return those of `members`, except this peer, that belong to no expected site of a
-        study."""
+        """Return those of `members`, except this peer, that belong to no expected site."""
         if not job.study.sites:
             return frozenset()
         return members - self._approvable_members(job) - {self._local.overlay.my_id}
@@ -166,8 +165,7 @@ class ApprovalKeeper:
         return self._member_entries(posted, members) | last_sum_entry(required_group)
 
     def _member_entries(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
-        """Return store entries that approve `members` and this peer; None leaves the approval
-        open."""
+        """With None for `members`, the approval stays open."""
         approved = None if members is None else {*members, self._local.overlay.my_id}
         for_run = approval_entry(posted.run, approved, APPROVED)
         return for_run | approval_entry(LAST_APPROVAL, approved, APPROVED)
@@ -226,7 +224,6 @@ class ApprovalKeeper:
         board = self._board
         approvals = local.approvals
 
-        # The board compares the next job with this one, to ask the owner if it protects less.
         smallest = smallest_group(posted.job)
         recipients = posted.job.study.recipients
         has_changed = (smallest, recipients) != (board.smallest_before, board.recipients_before)
@@ -240,8 +237,8 @@ class ApprovalKeeper:
             return
 
         current_id_of = local.overlay.members.revocations.successor  # gives '' if revoked
-        # Update the ids in the group of the last sum. A revoked member stays under its old id,
-        # because the group must not change without the owner.
+        # A revoked member stays in the last sum's group under its old id, because the group must
+        # not change without the owner.
         last_group = frozenset(current_id_of(peer) or peer for peer in approvals.last_sum_members)
         if last_group != approvals.last_sum_members:
             approvals.last_sum_members = last_group

@@ -1,9 +1,8 @@
-"""Stores and transfers the pieces of a job that would make it too long for one message.
+"""Stores and transfers a job's *attachments*, which would make it too long for one message.
 
-These *attachments* are the description of its data columns, and its model code. The job's text then
-contains only their SHA-256 hashes (`data.attached`, `model.attached`), so the job's signature
-covers the attachments too. Each peer keeps attachments in files, fetches them from a neighbour
-before it needs them, and serves them to other peers.
+These are the description of its data columns, and its model code. The job's text then contains only
+their SHA-256 hashes (`data.attached`, `model.attached`), so its signature covers them too. A peer
+fetches them from a neighbour before it needs them.
 """
 
 from __future__ import annotations
@@ -81,8 +80,7 @@ class Attachments:
                 await trio.sleep(RETRY_S)
 
     async def code(self, job: Job) -> str | None:
-        """Return the text of the code that a job brings; None if no neighbour can provide it
-        yet."""
+        """Return the text of a job's code; None if no neighbour can provide it yet."""
         if job.model.attached and not await self._fetch_if_missing(job.model.attached):
             return None
         # This is None if the code is short, and so is in the job itself.
@@ -129,8 +127,7 @@ class Attachments:
         return Blob(version=0, layout="", weight=0, data=raw)  # only `data` applies here
 
     async def _fetch_if_missing(self, digest: str) -> bool:
-        """Fetch a missing attachment, asking one neighbour after the other. Returns whether this
-        peer has it now."""
+        """Return whether this peer has the attachment afterwards."""
         if await trio.to_thread.run_sync(self._read_verified, digest) is not None:
             return True
         overlay = self._local.overlay
@@ -157,7 +154,6 @@ class Attachments:
         return raw if hashlib.sha256(raw).hexdigest() == digest else None
 
     def _write(self, digest: str, raw: bytes) -> None:
-        """Write an attachment atomically, and delete the oldest ones beyond MAX_KEPT."""
         self._folder.mkdir(parents=True, exist_ok=True)
         write_whole(self._folder / f"{digest}.json", raw, sync="nothing")  # reads check the hash
         newest_last = sorted(self._folder.glob("*.json"), key=lambda path: path.stat().st_mtime)

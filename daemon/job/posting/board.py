@@ -42,8 +42,6 @@ class JobRejected(ValueError):
 
 
 class JobBoard:
-    """Holds the current job, `posted`."""
-
     def __init__(
         self,
         allowed: tuple[str, ...],
@@ -170,7 +168,6 @@ class JobBoard:
     def restore(self, offer: JobOffer, *, own: bool) -> None:
         """Restore the job after a restart; `own` if this peer's owner submitted it."""
         job = job_from_json(offer.text, source="the remembered job")
-        # The owner's own job may use any code and files. Only the privacy limits apply to it.
         refused = self.limits.privacy_refusal(job) if own else self.refusal(job)
         self.posted = PostedJob(offer.version, job, offer.text, offer.proof, refused)
         self.own_run = self.posted.run if own else ""

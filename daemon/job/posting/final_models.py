@@ -8,10 +8,9 @@ Rules kept here:
   may differ;
 - an *older* member, of release 0.3, posts no such notice. Its final statement is used instead,
   which has only the hash of the whole model;
-- if a merge has left several models, one model prevails, and the other members adopt it. It is the
-  model whose members have together trained the most rounds; in a tie, the model that was posted
-  first. So idle members and late joiners cannot outvote a member that has trained. All members
-  compute this from the same notices;
+- a model prevails by its members' rounds, so that idle members and late joiners cannot outvote a
+  member that has trained. In a tie, the model that was posted first prevails. All members compute
+  this from the same notices;
 - a model that an owner has imported after the end never prevails.
 """
 

@@ -38,9 +38,7 @@ Key = tuple[str, str]  # member and topic
 
 
 def notice_id(notice: Notice) -> bytes:
-    """Compute a notice's id: the beginning of the notice's hash, followed by the beginning of its
-    certificate chain's hash.
-    """
+    """Compute a notice's id, whose format `notice_transfer` describes."""
     # Older releases lack the field `job_signature`. An unbound notice is hashed without it, so that
     # they compute the same id.
     fields = ("notice", notice.peer, notice.topic, notice.run, notice.text, notice.proof)
@@ -98,16 +96,13 @@ class NoticeTable:
         return len(self._topic_counts)
 
     def on_topic(self, topic: str) -> Iterable[Notice]:
-        """Return all notices on a topic."""
         return self._by_topic.get(topic, {}).values()
 
     def get(self, key: Key) -> Notice | None:
-        """Return a member's notice on a topic."""
         peer, topic = key
         return self._by_topic.get(topic, {}).get(peer)
 
     def id_of(self, notice: Notice) -> bytes:
-        """Return the id of a notice in this table."""
         return self._ids[notice.key]
 
     def with_id(self, identifier: bytes) -> Notice | None:
@@ -141,7 +136,6 @@ class NoticeTable:
         self._count(notice, identifier, +1)
 
     def remove(self, notice: Notice) -> None:
-        """Remove a notice, and the index entries that only it has used."""
         identifier = self._ids.pop(notice.key)
         del self._by_topic[notice.topic][notice.peer]
         del self._by_id[identifier]
@@ -159,9 +153,7 @@ class NoticeTable:
             del self._chains[chain_id(identifier)]
 
     def _count(self, notice: Notice, identifier: bytes, change: int) -> None:
-        """Update the counters after a notice was added (`change` is +1) or removed (−1), and mark
-        it for the next `save` if its topic is stored.
-        """
+        """`change` is +1 for an added notice, and −1 for a removed one."""
         self._chain_uses[chain_id(identifier)] += change
         self._topic_counts[notice.peer] += change
         self._text_bytes += change * len(notice.text)
@@ -170,7 +162,6 @@ class NoticeTable:
             self._unsaved.add(notice.key)
 
     def restore(self, store: JobStore) -> None:
-        """Add the stored notices."""
         for text in store.notices():
             if (notice := read_stored(text)) is not None:
                 self.add(notice)

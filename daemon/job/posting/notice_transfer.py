@@ -147,7 +147,7 @@ class NoticeTransfer:
         if peer not in self._outgoing:
             self._outgoing[peer] = _Outgoing()
         queue = self._outgoing[peer].queue
-        # Remove and insert the key, which moves it to the end. The end of the queue is sent first.
+        # This moves the key to the end of the queue, which is sent first.
         queue.pop(notice.key, None)
         queue[notice.key] = None
 
@@ -197,8 +197,7 @@ class NoticeTransfer:
             if notice is None or not self._may_send(peer, notice):
                 continue
             size += size_of(notice)
-            # The page is full, so put this notice back. The first notice is taken whatever its
-            # size.
+            # The first notice is taken whatever its size.
             if notices and size > PAGE_BYTES:
                 queue[key] = None
                 break
@@ -240,7 +239,7 @@ class NoticeTransfer:
         incoming = self._incoming.get(peer)
         if incoming is None or incoming.offer != offer:
             self._incoming[peer] = _Incoming(offer, deadline=trio.current_time() + PATIENCE_S)
-        # The neighbour repeats its offer, so it has missed the answer. Send the answer again.
+        # The neighbour repeats its offer, so it has missed the answer.
         elif incoming.request is not None:
             self._local.send(peer, incoming.request)
 
@@ -260,7 +259,6 @@ class NoticeTransfer:
                 wanted.add(identifier)
             elif peer in self._outgoing and identifier == self._id_for(peer, notice):
                 self._outgoing[peer].queue.pop(notice.key, None)  # the neighbour has it
-        # Wait if another neighbour was asked for a wanted notice, until either deadline passes.
         for other in self._incoming.values():
             until = min(incoming.deadline, other.deadline)
             if now < until and not wanted.isdisjoint(other.wanted):
@@ -296,8 +294,7 @@ class NoticeTransfer:
         for identifier, entry in zip(ids, page.notices, strict=True):
             if entry is None:
                 continue
-            # Use the chain that this peer has already, or that an earlier entry has brought.
-            # Otherwise this entry must have the chain; keep it for the later entries.
+            # A chain comes only with the first entry that needs it, so keep it for the later ones.
             chain = incoming.chains.setdefault(chain_id(identifier), entry.proof.chain)
             notice = _with_chain(entry, chain)
             if notice_id(notice) == identifier:

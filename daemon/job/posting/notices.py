@@ -163,10 +163,8 @@ class Notices:
         return self.table.changes[topic]
 
     def about(self, topic: str, run: str) -> Iterator[Notice]:
-        """Return the notices on a topic for one run, without those of blocked or revoked members.
-
-        In a closed study, the notices of members that are not sites are left out too, unless they
-        are of a kind that all members get.
+        """Return the notices on a topic for one run. In a closed study, those of members that are
+        not sites are left out, unless they are of a kind that all members get.
         """
         local = self._local
         for notice in self.newest(topic):
@@ -176,18 +174,14 @@ class Notices:
                 yield notice
 
     def newest(self, topic: str) -> Iterator[Notice]:
-        """Return the notices on a topic for all runs, including those of members that this peer's
-        owner has blocked, but not of revoked members."""
         for notice in self.table.on_topic(topic):
             if notice.text and notice.peer not in self._local.overlay.members.revocations:
                 yield notice
 
     def of_all(self, topic: str, run: str) -> list[Notice]:
-        """Return the notices on a topic for one run, also those of blocked and revoked members."""
         return [notice for notice in self.table.on_topic(topic) if notice.run == run]
 
     def of_revoked(self, topic: str) -> Iterator[Notice]:
-        """Return the last notices of revoked members on a topic."""
         revoked = self._local.overlay.members.revocations
         for notice in self.table.on_topic(topic):
             if notice.peer in revoked:
@@ -233,13 +227,11 @@ class Notices:
         self._has_work.set()  # other offers may have waited for this page
         try:
             for notice in notices:
-                # Report the sign of a restore to `timeline`. Verify the notice first, so that a
-                # neighbour cannot fake that sign.
+                # Verify the notice first, so that a neighbour cannot fake the sign of a restore.
                 if self._is_lost(notice):
                     self._signatures.verify(notice)
                     self._local.timeline.on_unknown_notice(notice)
-                # Skip a notice that is not newer than the known one, before the costly
-                # verification.
+                # Skip outdated notices before the costly verification.
                 run = self._local.progress.run
                 if any(outdates(known, notice, run) for known in self._known(notice.key)):
                     continue
@@ -327,15 +319,11 @@ class Notices:
                 )
 
     def _end_pause(self, key: Key) -> None:
-        """End the pause of a (member, topic), and release its held notice for forwarding."""
         self._paused_until.pop(key, None)
         if key in self._held:
             self._to_forward.setdefault(key, self._held.pop(key))
 
     def _pass_on(self, notice: Notice, peers: Iterable[str], *, without_offer: bool) -> None:
-        """Offer a notice to neighbours. If `without_offer` is true, or the notice is this peer's
-        own, send the whole notice at once.
-        """
         is_own = notice.peer == self._local.overlay.my_id
         for peer in peers:
             if not (without_offer or is_own):
@@ -421,7 +409,6 @@ class Notices:
         self._local.touch()
 
     def _save(self) -> None:
-        """Bring the store and the number of authors in line with the table."""
         self._local.notice_authors = self.table.authors
         try:
             self._overruled.save(self._local.store)

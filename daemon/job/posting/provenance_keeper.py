@@ -125,8 +125,7 @@ class ProvenanceKeeper:
         tally = local.contribution.tally
         if posted is None or tally is None:
             return
-        # Record a gap if the provenance is full, and the peers that train, with this one, do not
-        # all fit into it.
+        # The provenance is full, and the peers that train, with this one, do not all fit into it.
         if (
             len(self._kept.signed) >= MAX_SIGNED_SITES
             and local.trainers.count_others() >= MAX_SIGNED_SITES
@@ -230,7 +229,6 @@ class ProvenanceKeeper:
         return received
 
     def _collect_statements(self, tally: Tally) -> None:
-        """Bring the provenance in line with the received statements, by this module's rules."""
         provenance = self._kept
         # The provenance is frozen once it has the final model's hash. The first call with a final
         # model stores that hash only below, and so still accepts new sites.
@@ -337,7 +335,6 @@ class ProvenanceKeeper:
         return False
 
     def _build_statement(self, tally: Tally, posted: PostedJob) -> Statement:
-        """Turn this peer's tally into the statement that others may see."""
         job = posted.job
         me = self._local.overlay.members.me
 

@@ -87,14 +87,12 @@ class Readiness:
                 await local.news()
 
     def _update(self, posted: PostedJob) -> None:
-        """Announce this peer's own flags, and follow the sites of a study."""
         own_flags = self._own_flags(posted.job, posted.run)
         if posted.job.study.sites:
             self._update_roster(posted, own_flags)
         self._announce(posted, replace(own_flags, has_begun=self._begun_run == posted.run))
 
     def _update_roster(self, posted: PostedJob, own_flags: ReadyFlags) -> None:
-        """Rebuild the roster, and begin the study if it may."""
         local = self._local
         start = local.progress.start
         job = posted.job
@@ -121,7 +119,6 @@ class Readiness:
     # This peer.
 
     def _own_flags(self, job: Job, run: str) -> ReadyFlags:
-        """Return the flags that say whether this peer is ready for a run."""
         local = self._local
         # Right after a new version of the job has arrived, `progress` is still that of the old run.
         is_ready_for_run = local.progress.run == run and local.progress.is_ready
@@ -165,7 +162,6 @@ class Readiness:
     def _roster_entry(
         self, name: str, posted: PostedJob, flags: FlagsByPeer, reason_codes: dict[str, str]
     ) -> Site:
-        """Describe where the site `name` stands."""
         members = self._local.sites.members_of(name)
         peer = None
         if len(members) == 1:

@@ -163,7 +163,6 @@ class JobSpreader:
             )
 
     async def _sign_and_store(self, job: Job, is_repeat: bool) -> tuple[PostedJob, Approval]:
-        """Give a job the next version, sign it, and store it as this owner's, with its approval."""
         unsigned = self.board.proposal(job)
         proof = self._authors.sign(unsigned.version, unsigned.text)
         posted = replace(unsigned, proof=proof)
@@ -324,9 +323,7 @@ class JobSpreader:
         await self._store.in_thread(self._store.put, _job_entries(posted, own=True))
 
     def check_author(self) -> None:
-        """Update `board.is_void`: whether the current job's author is no longer accepted.
-
-        If the job has just become void, ask the neighbours for theirs."""
+        """Update `board.is_void`. If the job becomes void, ask the neighbours for theirs."""
         board = self.board
         if board.posted is None:
             return
@@ -350,8 +347,6 @@ class JobSpreader:
         self._request_jobs()
 
     def _apply_allowed_names(self) -> None:
-        """Give the board the names that jobs may use, which may permit or forbid the current
-        job."""
         before = self.board.posted
         self.board.allow((*self._allowed_by_settings, *self._allowed_by_command))
         if self.board.posted != before:
@@ -365,7 +360,6 @@ class JobSpreader:
         self._local.send(peer, JobState(*self.board.rank))
 
     def on_note(self, peer: str, note: JobState | JobRequest | JobOffer) -> None:
-        """Request a job with a higher rank, send the current one, or accept one."""
         match note:
             case JobState():
                 if (note.version, note.digest) > self.board.rank:
@@ -378,8 +372,6 @@ class JobSpreader:
                 self._accept(peer, note)
 
     def _accept(self, peer: str, offer: JobOffer) -> None:
-        """Make a neighbour's job the current one, if it is valid, ranks higher and is
-        authorised."""
         self.check_author()
         try:
             posted = self.board.candidate(offer)
@@ -448,7 +440,6 @@ class JobSpreader:
 
 
 def _job_entries(posted: PostedJob, *, own: bool) -> dict[str, str]:
-    """Return the store's entries for a job."""
     entries = {"job_offer": _encode_offer(posted.offer), "job_own": "yes" if own else ""}
     if own:
         entries[LAST_SIGNED] = json.dumps([posted.proof.at, posted.version])

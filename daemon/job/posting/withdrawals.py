@@ -68,9 +68,7 @@ class Withdrawals:
         self._collect()
 
     def begin(self, kind: str) -> None:
-        """Withdraw from the job: stop serving the other members, tell them, and store the decision.
-        Raises OSError.
-        """
+        """Withdraw from the job. Raises OSError."""
         self._board.withdrawal = kind
         self.cancel_requests()
         self._update()
@@ -149,7 +147,6 @@ class Withdrawals:
         return self._notices.is_published(WITHDRAWAL, self._board.withdrawal)
 
     def _update(self) -> None:
-        """Announce the owner's decision if that is due, and collect the withdrawals of all."""
         # Neighbours would take the notice for a forgery in two cases, so do not announce then:
         # - this peer signs it, and later joins their network. So wait until it has a job, after
         #   which it joins no other network;
@@ -166,7 +163,6 @@ class Withdrawals:
         to show."""
         notices = self._notices
         notices.publish(WITHDRAWAL, self._board.withdrawal, at_once=True)
-        # End the owner's consent to show the scores of runs to other members.
         if self._board.withdrawal and self._local.store.get(SHOWS_SCORES):
             self._local.remember({SHOWS_SCORES: ""})
         # A newer notice with an empty text replaces the one that showed something.
@@ -176,8 +172,6 @@ class Withdrawals:
                 notices.send(notices.signed(topic, "", run=shown.run), at_once=True)
 
     def _collect(self) -> None:
-        """Copy the withdrawals of all members, this peer's included, into
-        `Progress.withdrawals`."""
         local = self._local
         kinds = {
             peer: kind

@@ -271,7 +271,6 @@ class Ledger:
 
 
 def _has_counted_steps(schedule: NoiseScheduled) -> bool:
-    """Whether the ledger can count a schedule's steps, which needs their sampling rate."""
     return bool(schedule.rate)
 
 

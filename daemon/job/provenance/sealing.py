@@ -140,7 +140,6 @@ def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
         file.write(len(header_bytes).to_bytes(PREFIX_BYTES, "little") + header_bytes)
         shutil.copyfileobj(source, file, PIECE_BYTES)
         size = file.tell()
-        # The file is complete, with zeros as its seal. Hash it, and write the seal over the zeros.
         digest = _file_sha256(file)
         _, signature = signer.word(EXPORT, (digest,))
         file.seek(SEAL_AT)
@@ -156,7 +155,6 @@ def verify(path: Path) -> Verified:
             raise NotVerified(NO_PROVENANCE)
         seal_text = beginning[SEAL_AT:].decode("latin-1")
         digest = _file_sha256(file)
-        # The seal must be the file's hash, followed by the hex digits of a signature.
         if re.fullmatch(f"{digest}[0-9a-f]{{{2 * SIGNATURE_BYTES}}}", seal_text) is None:
             raise NotVerified(CHANGED)
         try:

@@ -73,7 +73,6 @@ class Contributor(msgspec.Struct, frozen=True, kw_only=True):
         return f"site {self.name}" if self.is_certified else self.peer
 
     def to_json(self) -> ModelPart:
-        """Return the part as the control API has it."""
         return {
             "name": self.name,
             "peer": self.peer,
@@ -177,9 +176,9 @@ class Signed(msgspec.Struct, frozen=True):
 def makers(statements: Iterable[Statement], model_sha256: str) -> frozenset[str]:
     """Return the short ids of the members that contributed to the final model with this hash.
 
-    Each final statement lists the contributors to its author's model (`members`). Use the lists of
-    the authors that ended with this model. If none did, the model is taken to be an average of all
-    final models, so use all lists. The result is empty until a member has ended.
+    Each final statement lists the contributors to its author's model (`members`). If no author
+    ended with this model, it is taken to be an average of all final models, so all lists count. The
+    result is empty until a member has ended.
     """
     ended = [statement for statement in statements if statement.is_final]
     with_same_model = [statement for statement in ended if statement.model_sha256 == model_sha256]
@@ -201,8 +200,8 @@ class Provenance:
     @property
     def sites(self) -> list[Contributor]:
         """The parts of the sites that took steps in this run itself, sorted by name."""
-        # A site has several statements if its member was replaced. `added` combines them, and needs
-        # the oldest first. A member that has reached the run's end counts as the newest.
+        # A site has several statements if its member was replaced. A member that has reached the
+        # run's end counts as the newest.
         oldest_first = sorted(
             self.signed, key=lambda signed: (signed.part.has_ended, signed.read().ended_at)
         )
