@@ -144,7 +144,6 @@ class LearnerKeeper:
 
     @property
     def has_learner(self) -> bool:
-        """Whether a learner's process is held."""
         return self._held is not None
 
     @contextlib.asynccontextmanager
@@ -189,7 +188,6 @@ class LearnerKeeper:
     async def _hold(
         self, job: Job, reach: Reach | None, task_status: trio.TaskStatus[_HeldLearner]
     ) -> None:
-        """The task that starts a learner, and holds it until it is released."""
         held = None
         try:
             async with (

@@ -106,7 +106,6 @@ class LearnerProcess:
 
     @property
     def pid(self) -> int:
-        """The process id."""
         return self._process.pid
 
     async def call(
@@ -132,12 +131,11 @@ class LearnerProcess:
         return reply, data
 
     async def died(self) -> LearnerDied:
-        """Wait until the process has ended; returns the reason."""
         await self._process.wait()
         return await self._exit_reason()
 
     async def _ask(self, command: Command, payload: Sequence[Payload] = ()) -> tuple[Reply, Buffer]:
-        """Send one command and read its reply. Tasks take turns, in the order of their calls."""
+        """Tasks take turns, in the order of their calls."""
         await trio.lowlevel.checkpoint_if_cancelled()
         try:
             # Take the lock without yielding; other tasks can run while the reply is awaited.
@@ -155,7 +153,7 @@ class LearnerProcess:
             self._lock.release()
 
     async def _exchange(self, command: Command, payload: Sequence[Payload]) -> tuple[Reply, Buffer]:
-        """The I/O of `_ask`, for which the caller holds the lock."""
+        """The caller holds the lock."""
         parts = as_parts(payload)
         loans = self._loans
         if loans.has_to_copy(parts):  # copying into shared memory would block the event loop
@@ -171,10 +169,7 @@ class LearnerProcess:
         return await self._receive()
 
     async def _send(self, frame: bytes, descriptors: list[int]) -> None:
-        """Write a frame to the socket, with the file descriptors of its payload.
-
-        The learner has read all earlier frames, so the first `send` never blocks.
-        """
+        """The learner has read all earlier frames, so the first `send` never blocks."""
         sock = self._socket
         rest = memoryview(frame)
         sent = channels.send(sock, frame, descriptors)
@@ -183,9 +178,7 @@ class LearnerProcess:
             sent = sock.send(rest)
 
     async def _receive(self) -> tuple[Reply, Buffer]:
-        """Read one reply and its payload.
-
-        A frame has a prefix of fixed size, which gives the length of the body. The learner sends
+        """A frame's prefix has a fixed size, and gives the length of the body. The learner sends
         nothing more until the next command, so no read can go beyond the frame.
         """
         await trio.lowlevel.wait_readable(self._socket)

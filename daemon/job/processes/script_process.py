@@ -1,7 +1,6 @@
 """Starts the owner's script as a child process, and restarts it after a crash.
 
-If the setting `learner.script` names a command, this module runs that command whenever the learner
-waits for a script.
+The command in `learner.script` runs whenever the learner waits for a script.
 
 Rules kept here:
 - a script that crashes after its first turn has begun is started again, after a growing delay;
@@ -100,20 +99,19 @@ class ScriptProcess:
             attempt_at_start = self._attempt
             code, attempt_at_last_turn = await self._run_once()
             had_turn = attempt_at_last_turn is not None
-            # Case 1: the script was started for an earlier attempt, so its end is expected. It has
+            # The end of a script that was started for an earlier attempt is expected. It has
             # crashed only if it has failed after a turn in the current attempt.
             has_crashed = code != 0 and attempt_at_last_turn == self._attempt
             is_of_earlier_attempt = attempt_at_start != self._attempt
             if is_of_earlier_attempt and not has_crashed:
                 continue
-            # Case 2: it has finished, or has a mistake. Only `retry` lets it start again.
+            # Only `retry` lets such a script start again.
             if code == 0 or not had_turn:
                 self._problem = self._why_ended(code)
                 self._local.report(
                     "script.ended", {"exit_code": code, "reason": str(self._problem)}
                 )
                 continue
-            # Case 3: it has crashed. The loop starts it again after a delay.
             wait_s = FIRST_RESTART_S if trio.current_time() - began > STABLE_S else wait_s
             reason = last_line(self._log) or f"exit code {code}"
             self._local.report("script.died", {"reason": reason, "restart_in_s": wait_s})
@@ -206,8 +204,6 @@ class ScriptProcess:
         return process, tree
 
     def _environment(self) -> dict[str, str]:
-        """The environment variables that tell the script where its daemon is, and which part of the
-        data it has."""
         part = self._local.progress.part
         posted = self._board.posted
         variables = {

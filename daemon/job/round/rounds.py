@@ -104,13 +104,11 @@ class Rounds:
         local.progress.waits.begin_round()
         bytes_before = self._bytes_before_discarded or (local.bytes_sent, local.bytes_received)
 
-        # Train, unless the privacy budget does not allow it.
         have_peers_changed = await self._exchange.before_training(number)
         number += self._exchange.planner.turn.span - 1  # from here on, the turn's last round
         rests = await self._ledger.rests(number, has_ended=bool(self._work.ended))
         done, message = await self._train(number, rests=rests, restart=have_peers_changed)
 
-        # Exchange and mix.
         # `joint_partners` are the linked members with which a plan makes the next joint model.
         partners = self._counter.partners() or self._exchange.planner.joint_partners
         is_cut_off = not self._counter.counts(partners)
@@ -136,7 +134,6 @@ class Rounds:
         self._counter.update_group_size(partners, trio.current_time() - started)
         averaged = await self._with_completed(averaged)
 
-        # Evaluate.
         await self._evaluator.after_mixing()
         result = self._result(number, done, averaged, started=started, bytes_before=bytes_before)
         for meter in self._meters:
@@ -183,9 +180,7 @@ class Rounds:
         return await self._exchange.finish_run()
 
     async def _with_completed(self, averaged: Averaged) -> Averaged:
-        """Add the background exchanges that ended during a round, before its model is evaluated and
-        saved.
-        """
+        """Add the background exchanges that ended during the round."""
         if self._spanning is None or not (added := await self._spanning.add_completed()):
             return averaged
         gathered = replace(averaged.gathered, exchanged=averaged.gathered.exchanged + added)
@@ -200,12 +195,11 @@ class Rounds:
             local.touch()
 
     async def _average(self, trained: Trained, *, rests: bool) -> Averaged:
-        """Run the exchange and, in another task, the side work. Ends the round in the counter."""
+        """Run the exchange and the side work, and end the round in the counter."""
         offered = (meter.side_work(trained.round, rests=rests) for meter in self._meters)
         side_work = [work for work in offered if work is not None]
         runs_ahead = self._job.runs_ahead(trained.round) and not (rests or trained.is_cut_off)
-        # The exchange calls `mix` when the partners' messages are here. Mixing changes the model,
-        # so `mix` first waits for this event.
+        # Mixing changes the model, so `mix` first waits for this event.
         is_side_work_done = trio.Event()
         # If the owner pauses during the steps ahead, the neighbours are told only after this event.
         have_messages_arrived = trio.Event()
@@ -263,7 +257,6 @@ class Rounds:
             await self._work.run_ahead(arrived)
 
     async def _mix(self, number: int, gathered: Gathered, *, counts: bool) -> Averaged:
-        """Let the learner mix the gathered messages into its model."""
         command, payload = Mix.of_row(
             number,
             gathered.row,
@@ -297,7 +290,6 @@ class Rounds:
         started: float,
         bytes_before: tuple[int, int],
     ) -> RoundResult:
-        """Collect the metrics of a round's training, exchange, mixing and evaluations."""
         local = self._local
         job = self._job
         gathered = averaged.gathered
@@ -376,5 +368,4 @@ def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed)
         sender: gathered.row.weights[sender] for sender in used if sender not in mixed.rejected
     }
     trust.add_round(intended, used)
-    # The rule has rejected the messages to which it gave the weight 0.
     return sum(not weight for weight in used.values())

@@ -86,11 +86,9 @@ class WatchedLearner:
 
     @property
     def pid(self) -> int:
-        """The process id."""
         return self._learner.pid
 
     async def died(self) -> LearnerDied:
-        """Wait until the learner has died, and return the error."""
         return await self._learner.died()
 
     async def call(
@@ -144,7 +142,6 @@ class WatchedLearner:
                     local.send_state()
 
     def _limit_s(self, gaps_s: Sequence[float]) -> float:
-        """Return the gap from which a command counts as stalled, given its recent longest gaps."""
         limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s)) if gaps_s else FIRST_STALL_S
         # A stall must be noticed before `training.stall_s` skips it. But allow at least two check
         # intervals, because scripts report their steps only once a second.
@@ -153,14 +150,12 @@ class WatchedLearner:
         return limit_s
 
     def _on_progress(self, call: _Call) -> None:
-        """End a command's current gap, and end the stall if no other command is overdue."""
         call.longest_gap_s = max(call.longest_gap_s, call.gap_s())
         call.progressed_at = trio.current_time()
         if self._local.progress.health.stall is not None:
             self._update_stall()
 
     def _update_stall(self) -> None:
-        """Begin a stall, move it to its second stage, or end it."""
         local = self._local
         health = local.progress.health
         position = local.progress.position

@@ -140,7 +140,6 @@ class Work:
     async def call(
         self, command: Command, answer: type[R], payload: Sequence[Payload] = ()
     ) -> tuple[R, Buffer]:
-        """Send a command for long work, which has a break between batches."""
         return await self._learner.call(command, answer, payload, between=self._between_batches)
 
     async def warn(self, kind: str, reason: Message | str) -> None:

@@ -278,9 +278,6 @@ class RunFinder:
         return Answer(Action.REFUSE, INTERRUPTED.format(finding))
 
     async def _find_plain(self, request: Request, *, leads: bool) -> Answer:
-        """Answer a script without a config or a name. It attaches to the current run, unless that
-        belongs to an experiment or the script asks for a fresh one. The leader then replaces it.
-        """
         posted = self._board.posted
         if posted is None or not posted.job.trains_script:
             # The script will find nothing to attach to, and reports why.
@@ -290,7 +287,6 @@ class RunFinder:
         if is_experiment and request.has_attached:  # an experiment has replaced the script's run
             return Answer(Action.REFUSE, f"{self._leader} has begun {current} in its place")
         is_finished = self._experiments.is_finished(posted.run)
-        # The script was started with --fresh, and no run has been submitted since then.
         wants_newer_run = request.fresh_after is not None and posted.version <= request.fresh_after
         if leads and (is_experiment or wants_newer_run):
             job = self._template()
@@ -306,11 +302,10 @@ class RunFinder:
         return Answer(Action.ATTACH)
 
     async def _lead(self, request: Request) -> Answer:
-        """Answer a script at the leader: let it attach to a known run, or submit a new run."""
         posted = self._board.posted
         template = self._template()
-        # Step 1: find the experiment. It is the one that the script is in, or else one that this
-        # peer has led with the same config since the last --fresh, or else a new one.
+        # The experiment is the one that the script is in, or else one that this peer has led with
+        # the same config since the last --fresh, or else a new one.
         after_version = request.fresh_after or 0
         if posted is not None and _asks_for_fresh_start(posted.job):
             after_version = posted.version
@@ -319,13 +314,12 @@ class RunFinder:
         )
         if not number:
             number = 1 if posted is None else posted.version + 1
-        # Step 2: submit nothing if the run is known, or if the script must not go on.
         wanted = Experiment(number, request.config, request.name)
         if (answer := self._known_run(wanted) or self._refusal_to_skip(request)) is not None:
             return answer
-        # Step 3: submit the run with start = "continue", so that an interrupted run keeps its
-        # model. A new run still starts from new weights, because a run of an experiment continues
-        # only its own earlier versions (`daemon.job.training.checkpoint_folders`).
+        # With start = "continue", an interrupted run keeps its model. A new run still starts from
+        # new weights, because a run of an experiment continues only its own earlier versions
+        # (`daemon.job.training.checkpoint_folders`).
         training = replace(template.training, start="continue")
         job = replace(template, training=training, experiment=wanted)
         is_current_experiment = posted is not None and posted.job.experiment.number == number
@@ -334,7 +328,6 @@ class RunFinder:
         )
 
     def _follow(self, request: Request) -> Answer:
-        """Answer a script at another peer: let it attach to a known run, or wait for the leader."""
         posted = self._board.posted
         if posted is None:
             return Answer(Action.WAIT, NO_JOB)
@@ -350,7 +343,7 @@ class RunFinder:
             return Answer(Action.REFUSE, REPLACED.format(leader=self._leader, run=current))
         wanted = run_in_words(request.name, request.config)
         reason = self._not_begun(wanted)
-        if not number or current.number != number:  # the wanted experiment is not the current one
+        if not number or current.number != number:
             return Answer(Action.WAIT, reason)
         # The experiment is the right one, but the leader trains another of its runs.
         if not self._is_past(number):

@@ -85,7 +85,6 @@ class MissedRuns:
         posted = self._board.posted
         if posted is None or why_not_shared(posted.job):
             raise FetchFailed("this peer gives no model of an earlier run")
-        # The stream's name is "earlier NAME".
         wanted = replace(posted.job.experiment, run=want.stream.partition(" ")[2])
         version = self._experiments.finished_version(wanted)
         if not version:
@@ -166,9 +165,7 @@ class MissedRuns:
         return None
 
     def _donors(self, posted: PostedJob) -> Iterator[str]:
-        """Yield the neighbours to ask, the leader first. A neighbour that has lost its link
-        meanwhile is skipped.
-        """
+        """Yield the neighbours to ask. One that has lost its link meanwhile is skipped."""
         local = self._local
         if not posted.job.experiment.number or why_not_shared(posted.job):
             return
@@ -219,9 +216,7 @@ class MissedRuns:
 
 
 async def _is_final(weights: memoryview, outcome: Outcome) -> bool:
-    """Whether the weights have the hash of the run's final model. Only the parts of the model that
-    the peers share are hashed.
-    """
+    """Only the tensors that the peers share are hashed."""
     sha256 = await trio.to_thread.run_sync(sha256_of, weights, outcome.shared_ranges)
     return sha256 == outcome.shared_sha256
 

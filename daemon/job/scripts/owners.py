@@ -254,7 +254,6 @@ class RunOwners:
         """
         local = self._local
         outcome = local.run_table.outcome_of(self._run)
-        # Do nothing until the final model's hash is known, and the owners are stored or given.
         if outcome is None:
             return
         has_shared_hash = bool(outcome.shared_sha256)
@@ -282,8 +281,7 @@ class RunOwners:
 
     def _count_and_mark_missing(self, owners: list[Owner], last_round: int) -> None:
         """Set each owner's `rounds`. If they are too few, set its `missing` to the reason."""
-        # Step 1: count the rounds of each owner that is not yet known to be missing. An exact
-        # report replaces the stored number; an estimate can only raise it.
+        # An exact report replaces the stored number; an estimate can only raise it.
         reports = self._final_models.rounds_by_member()
         unmarked = [owner for owner in owners if not owner.missing]
         for owner in unmarked:
@@ -291,16 +289,15 @@ class RunOwners:
             rounds = min(last_round, self._rounds_of(owner.peer, report, last_round))
             is_exact = self._is_report_exact(report)
             owner.rounds = rounds if is_exact else max(owner.rounds, rounds)
-        # Step 2: find how many rounds an owner needs.
         known_rounds = [
             *(owner.rounds for owner in owners),
             *(report.trained for report in reports.values()),
         ]
         most_rounds = min(last_round, max(known_rounds))
         needed_rounds = MIN_FRACTION * most_rounds
-        # Step 3: this peer's own count still includes the rounds that it has trained alone. If two
-        # other owners have enough rounds, they have gone on without this peer, and subtract those
-        # rounds from its count. Do the same here, so that all peers judge the run alike.
+        # This peer's own count still includes the rounds that it has trained alone. If two other
+        # owners have enough rounds, they have gone on without this peer, and subtract those rounds
+        # from its count. Do the same here, so that all peers judge the run alike.
         others = [owner for owner in unmarked if owner.peer != self._me]
         if sum(owner.rounds >= needed_rounds for owner in others) > 1:
             for owner in unmarked:
@@ -327,7 +324,6 @@ class RunOwners:
             {short(peer): mixed for peer, mixed in partners.items()}
         )
         for owner in unmarked:
-            # Case 1: the owner has too few rounds apart from those in a group that was split off.
             split_rounds = min(owner.rounds, split_off[short(owner.peer)])
             if split_rounds and owner.rounds - split_rounds < needed_rounds:
                 # Name the split if it has cost at least as many rounds as all other causes, or if
@@ -337,7 +333,6 @@ class RunOwners:
                     owner.missing = WAS_SPLIT_OFF.format(split_rounds)
                     owner.is_pending = False
                     continue
-            # Case 2: it has too few rounds for another reason.
             has_too_few_rounds = owner.rounds < needed_rounds
             # An owner that is still training or merging has not reported all its rounds yet, so it
             # is not judged now.
@@ -361,13 +356,12 @@ class RunOwners:
         """
         if self._is_report_exact(report):
             return report.trained if peer == self._me else report.trained - (report.alone or 0)
-        # Otherwise estimate. A member that trained in the last round that this peer has seen is
-        # assumed to have trained the remaining rounds too.
+        # A member that trained in the last round that this peer has seen is assumed to have trained
+        # the remaining rounds too.
         unseen = max(0, last_round - self._last_round) if peer in self.training else 0
         return max(report.trained, self._seen_rounds[peer] + unseen)
 
     def _why_missing(self, owner: Owner, last_round: int) -> str:
-        """Say why an owner has too few rounds."""
         peer = owner.peer
         table = self._local.overlay.members
         absence = self._absences.get(peer)
