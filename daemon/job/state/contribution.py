@@ -46,9 +46,7 @@ DATA_KEY = "record key"  # in the store: the secret of this site's data digests
 
 
 class Tally(msgspec.Struct, kw_only=True):
-    """This peer's running count for one run. Unlike in the published `Statement`, no number is
-    rounded.
-    """
+    """This peer's count for one run. Unlike in the published `Statement`, no number is rounded."""
 
     format: int = FORMAT
     rounds: int = 0  # in which this peer took steps
@@ -106,12 +104,10 @@ class Kept(msgspec.Struct, kw_only=True):
 
 
 def tally_key(run: str) -> str:
-    """Return the store's key for a run's `Tally`."""
     return f"record tally {run}"
 
 
 def kept_key(run: str) -> str:
-    """Return the store's key for a run's `Kept`."""
     return f"record statements {run}"
 
 
@@ -178,9 +174,7 @@ class Contribution:
             self._inherit(self.tally, continues)
 
     def _inherit(self, tally: Tally, continues: str) -> None:
-        """Enter the parts of the earlier run `continues` into the tally. There are none if the
-        owner has replaced that run's model by an imported model.
-        """
+        """Enter the parts of the earlier run `continues` into the tally."""
         earlier = read_tally(self._store, continues)
         provenance = read_kept(self._store, continues).provenance(continues)
         is_imported = earlier is not None and earlier.is_replaced
@@ -258,7 +252,7 @@ class Contribution:
         """
         if (tally := self.tally) is None:
             return
-        # No other member has this peer's training, so it is lost. Start a new tally.
+        # No other member has this peer's training, so it is lost.
         if not tally.is_shared:
             # Steps under an earlier release may have been shared.
             gaps = (OLDER,) if OLDER in tally.gaps else ()

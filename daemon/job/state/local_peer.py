@@ -213,8 +213,7 @@ class LocalPeer:
         self._news.unpark_all()
 
     def touch_round(self) -> None:
-        """Wake only the tasks that wait in `changed`, because a round's message has arrived or
-        failed."""
+        """Wake only the tasks in `changed`, because a round's message has arrived or failed."""
         self._changed.unpark_all()
 
     def name_of(self, peer: str) -> str:
@@ -271,7 +270,6 @@ class LocalPeer:
         # A blocked neighbour is not told which job this peer has.
         if self.trust.blocks(peer) and isinstance(note, (JobState, JobOffer)):
             return False
-        # The gate checks who may get the note, and then whether the job allows its kind.
         if not self.gate.may_receive(peer, note):
             return False
         if not self.gate.passes_note(note, me=self.overlay.my_id):
@@ -306,7 +304,6 @@ class LocalPeer:
             self.sent.add(peer, progress.run, what, round=progress.position.round, size=size)
 
     def _on_status(self, before: Status, status: Status) -> None:
-        """Tell the owner and the neighbours of a new state, and the tasks of a new reason code."""
         if status.state is not before.state:
             if status.state in (State.PAUSED, State.NO_SCRIPT):
                 # In these states this peer takes no steps, and the others go on without it.
@@ -317,7 +314,6 @@ class LocalPeer:
             self.touch()
 
     def send_state(self) -> None:
-        """Send this peer's state of training to all neighbours."""
         for peer in self.overlay.links:
             self.send(peer, self.train_state())
 

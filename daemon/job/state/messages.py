@@ -513,7 +513,6 @@ class NoticeOffer(Packed, frozen=True, tag="notices"):
             raise ValueError("ids of the wrong form")
 
     def split(self) -> list[bytes]:
-        """Return the single ids."""
         starts = range(0, len(self.ids), NOTICE_ID_BYTES)
         return [self.ids[start : start + NOTICE_ID_BYTES] for start in starts]
 
@@ -587,7 +586,6 @@ def _only_preparation(protocol_version: int) -> int:
 
 
 def _check_round(run: str, number: int) -> None:
-    """Raise ValueError unless a run's name and a count of rounds or steps are in range."""
     if not 0 <= number < 2**53 or len(run) > 128:
         raise ValueError("out of range")
 

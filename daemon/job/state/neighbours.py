@@ -121,7 +121,6 @@ class View:
         }
 
     def _valid_report(self, peer: str) -> Neighbour | None:
-        """Return a neighbour's report, unless it has expired or the neighbour is blocked."""
         report = self._reports.get(peer)
         if report is None or self.is_blocked(peer):
             return None
@@ -179,7 +178,6 @@ class View:
             neighbour.slow = neighbour.slow or note.slow
 
     def on_conditions(self, peer: str, note: Conditions) -> None:
-        """Record a neighbour's conditions for its next exchange."""
         neighbour = self._reports.get(peer)
         if neighbour is not None and neighbour.is_in_run(note.run):
             neighbour.conditions = note
@@ -207,7 +205,6 @@ class View:
             neighbour.unreturned_round = number
 
     def on_merging(self, peer: str, note: MergeStep) -> None:
-        """Record that a neighbour offers its model in the merge."""
         neighbour = self._reports.get(peer)
         if neighbour is not None and neighbour.is_in_run(note.run):
             neighbour.merging = note
@@ -218,7 +215,6 @@ class View:
         return None if neighbour is None else neighbour.merging
 
     def on_shared(self, peer: str, note: Shared) -> None:
-        """Record a neighbour's accuracy and loss."""
         neighbour = self._reports.get(peer)
         if neighbour is not None and neighbour.is_in_run(note.run):
             neighbour.shared = note
@@ -413,7 +409,6 @@ class View:
     def _takes_part(
         self, peer: str, own_state: TrainState, lead: float, *, was_left_out: bool
     ) -> bool:
-        """Whether a compatible neighbour of this run is a partner in this peer's next round."""
         neighbour = self._reports[peer]
         assert neighbour.state is not None
         if own_state.round + 1 in neighbour.announced:

@@ -46,7 +46,6 @@ class Features:
     left_s: float | None  # None until the speed is known
 
     def to_json(self) -> FeatureProgress:
-        """Return the counts as the control API has them."""
         return {"done": self.done, "total": self.total, "left_s": self.left_s}
 
     def __str__(self) -> str:
@@ -294,7 +293,6 @@ class Progress:
         return not (health.is_harmed or health.worse or health.drops)
 
     def begin_run(self, run: str, leader_name: str = "") -> None:
-        """Forget the last run, because another one begins."""
         self.run = run
         self.leader_name = leader_name
         self.start = Start()

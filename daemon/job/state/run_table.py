@@ -222,7 +222,6 @@ def last_owners(store: Readable) -> list[Owner]:
 
 
 def encoded(value: list[Row] | Outcome) -> str:
-    """Return the text that is stored."""
     return msgspec.json.encode(value).decode()
 
 

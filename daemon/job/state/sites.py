@@ -76,7 +76,6 @@ class Sites:
         table = self._overlay.members
         if table.me.chain:  # the network has certificates
             return list(self._members_by_site.get(site, ()))
-        # Take the live members with the site's name, or else one that is away.
         ids_with_name = [row.entry.peer_id for row in table.members() if row.entry.name == site]
         return [*filter(table.is_live, ids_with_name)] or ids_with_name[:1]
 
@@ -137,7 +136,7 @@ class Sites:
             known.append(member)
         if not table.me.chain:
             return MemberNames(known)
-        # Also pass the names that belong to sites, even if these have no member yet.
+        # The names of sites count even if these have no member yet.
         invited = (site for site, expires_at in self.invited.items() if expires_at > time.time())
         return MemberNames(known, (*self.listed, *self.enrolled, *invited))
 

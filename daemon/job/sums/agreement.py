@@ -172,21 +172,20 @@ class Agreement:
 
     def waiting(self) -> Waiting:
         """Return for whom this peer waits, or would wait if it had finished training."""
-        # Case 1: a sum is open, and only slices are missing.
         if self._open_sum is not None:
             return Waiting(dict.fromkeys(sorted(self._open_sum.missing), Awaited.SENDS))
         awaited = dict.fromkeys(self._starting(), Awaited.STARTS)
         terms_by_member, idle = self._candidates()
-        # Case 2: no group is possible, so training is in vain. The exception is that members are
-        # idle, because their next updates may make a group possible.
+        # Without a group, training is in vain, unless members are idle: their next updates may make
+        # a group possible.
         if not self.proposed:
             reason, missing = why_no_group(self._me, self._approved, terms_by_member, idle)
             return Waiting(awaited, reason, missing, is_in_vain=not idle)
         ids_digest = _digest(self.proposed)
         standings = self._standings(self.proposed)
-        # Case 3: other members propose a different group, which may leave this peer out. Ignore a
-        # member whose group has all members that it hears. It leaves none out, and its group
-        # differs only because it has not noticed yet that a member is lost.
+        # Other members may propose a group that leaves this peer out. Ignore a member whose group
+        # has all members that it hears. It leaves none out, and its group differs only because it
+        # has not noticed yet that a member is lost.
         in_other_groups = [
             peer
             for peer, standing in standings.items()
@@ -194,7 +193,6 @@ class Agreement:
         ]
         if left_out := why_left_out(self._me, terms_by_member, in_other_groups):
             return Waiting(awaited, *left_out, is_in_vain=True)
-        # Case 4: there is a group. Say for each of its members what it still has to do.
         for peer, standing in standings.items():
             if not self._members[peer].is_linked:
                 awaited[peer] = Awaited.UNLINKED
@@ -224,7 +222,7 @@ class Agreement:
         return False
 
     def _apply(self, event: Event) -> list[Effect]:
-        """Change the state by one event. Returns the effects that follow directly from it."""
+        """Return the effects that follow directly from an event."""
         now = self._now
         match event:
             case events.Received(peer, note):
@@ -293,9 +291,7 @@ class Agreement:
         return self._resend_notes(peer)
 
     def _hold(self, joint: Joint) -> None:
-        """Adopt `joint` as this peer's joint model, and forget the update of the previous model.
-        The blame for a failed sum becomes final now.
-        """
+        """Adopt a joint model. The blame for a failed sum becomes final now."""
         self._count_failure()
         self.joint = joint
         self._offered = None
@@ -353,7 +349,6 @@ class Agreement:
         return None if can_still_mask and has_time_left else Cause.DISAGREED
 
     def _give_up(self, cause: Cause, peers: tuple[str, ...]) -> list[Effect]:
-        """Forget the offered update. If it was masked, its sum becomes `_failed_sum`."""
         failed = self._open_sum
         self._open_sum = None
         self._offered = None
@@ -393,7 +388,6 @@ class Agreement:
     # The group.
 
     def _propose(self) -> None:
-        """Recompute this peer's terms and the group that it proposes (`proposed`)."""
         if self.joint.round >= self._rounds and not self._takes_part:
             return  # the job has no rounds left
         approved = self._approved
@@ -459,14 +453,14 @@ class Agreement:
         if self._offered is None or self._open_sum is not None:
             return []
         standings = self._standings(self._terms.hears)
-        # Case 1: a member has masked for a group that this peer has proposed, perhaps earlier. It
+        # A member may have masked for a group that this peer has proposed, perhaps earlier. It
         # cannot change its mind, so join it if this peer has the same keys for that group.
         for standing in standings.values():
             if standing.has_masked and standing.ids_digest in self._proposals:
                 mask = self._admitted_mask(self._proposals[standing.ids_digest])
                 if mask is not None and mask.sum_digest == standing.sum_digest:
                     return self._begin(mask)
-        # Case 2: all members propose this peer's group, and no further member is about to start.
+        # Otherwise all members must propose this peer's group.
         ids_digest = _digest(self.proposed)
         others = [standings[peer] for peer in self.proposed if peer != self._me]
         do_all_agree = all(
@@ -513,7 +507,6 @@ class Agreement:
         )
 
     def _begin(self, mask: MaskForGroup) -> list[Effect]:
-        """Open the sum for `mask`."""
         self._count_failure(mask.members)
         others = mask.members.keys() - {self._me}
         sessions = {peer: self._members[peer].terms.session for peer in others}
@@ -521,7 +514,6 @@ class Agreement:
         return [mask]
 
     def _starting(self) -> list[str]:
-        """Return the starting members for which this peer still waits."""
         return [peer for peer, until in self._expected_until.items() if self._now < until]
 
     def _standings(self, peers: Iterable[str]) -> Mapping[str, SumState]:

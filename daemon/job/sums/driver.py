@@ -108,7 +108,6 @@ class Driver:
             self._is_summing = False
         for effect in agreement.handle(event, now):
             if isinstance(effect, Send):
-                # The note goes to all listeners, or to the member `to` if that is a listener.
                 for peer in self._listeners if effect.to is None else {effect.to} & self._listeners:
                     local.send(peer, effect.note)
                 continue
@@ -214,9 +213,7 @@ class Driver:
         ]
 
     def _follow_states(self, linked: Collection[str]) -> None:
-        """Pass on the kept notes of members whose models have become compatible, and leave out the
-        incompatible ones. Then tell the agreement which members train this run.
-        """
+        """Tell the agreement which members have compatible models, and which train this run."""
         own_state = self._local.train_state()
         expected = set()
         for peer in sorted(linked):
@@ -238,7 +235,6 @@ class Driver:
             self.handle(events.Expected(self._expected))
 
     def _leave_out(self, peer: str) -> None:
-        """Make the agreement forget a member, if it knows or expects that member."""
         if peer in self._compatible or peer in self._expected:
             self._compatible.discard(peer)
             self._expected -= {peer}

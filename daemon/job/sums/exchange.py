@@ -131,7 +131,6 @@ class SumExchange:
         return await self._models.find(peer, want, completed=self._local.progress.position.round)
 
     def on_note(self, peer: str, note: Note) -> None:
-        """Pass a member's note to the agreement."""
         if isinstance(note, (GroupTerms, SumState)):
             self._driver.on_note(peer, note)
 
@@ -223,7 +222,6 @@ class SumExchange:
     # One sum.
 
     def _offer(self, number: int, offered: commands.SumOffered) -> None:
-        """Tell the agreement that this peer has an update for round `number`."""
         local = self._local
         weight = local.sizes.own if weighs_records(self._job) else 1
         ready = Ready(offered.key, float(weight), offered.exponents, offered.counts)
@@ -247,8 +245,7 @@ class SumExchange:
             must_train_again = offered.is_held_back and not driver.agreement.proposed
             return driver.mask is not None or must_train_again or trained.is_run_over()
 
-        # Step 1: wait for a group. If the wait ends without a decision of the agreement, take the
-        # offer back.
+        # If the wait ends without a decision of the agreement, take the offer back.
         await self._wait(is_decided)
         if driver.mask is None and driver.given_up is None:
             driver.withdraw()
@@ -256,13 +253,12 @@ class SumExchange:
                 driver.follow()  # take part again, so that the others wait for the next update
         if (mask := driver.mask) is None or driver.given_up:
             return ""
-        # Step 2: check the group against the owner's approval, before anything is masked.
+        # Check the group against the owner's approval before anything is masked.
         if problem := self._close_approval(mask, repeats=bool(offered.repeats)):
             return problem
         incoming.on_group(mask)
 
-        # Step 3: the learner masks the update, and cuts it into shares. A `Term` describes one
-        # member's summand.
+        # A `Term` describes one member's summand.
         group = tuple(
             commands.Term(peer, ready.key, ready.weight, tuple(ready.exponents))
             for peer, ready in mask.members.items()
@@ -283,10 +279,8 @@ class SumExchange:
             """Return False, which ends `all_reduce`, if `add` has failed or the sum is given up."""
             return not problem and await self._wait(is_done, incoming.awaited)
 
-        # Step 4: exchange the shares, and then the slices. None means that the sum was given up.
         if await all_reduce(mask, shares, self._served, incoming, add=add, wait=wait) is None:
             return problem
-        # Step 5: the learner puts the slices together, and decodes them.
         opening = commands.OpenSum(number)
         opened, _ = await self._call(opening, commands.SumOpened, incoming.take(SLICE))
         return opened.problem
@@ -314,7 +308,7 @@ class SumExchange:
     async def _complete(
         self, trained: Trained, incoming: Incoming, mix: Mixer, *, began: float
     ) -> Averaged:
-        """Add the sum to the joint model. `began` is the time at which the local training ended."""
+        """`began` is the time at which the local training ended."""
         driver = self._driver
         me = self._local.overlay.my_id
         mask = self._driver.mask
@@ -352,9 +346,7 @@ class SumExchange:
     async def _discard(
         self, trained: Trained, mix: Mixer, problem: str, *, has_trained: bool
     ) -> Averaged:
-        """Discard this peer's update, and return to the joint model. `has_trained` is false if the
-        update has only zeros.
-        """
+        """`has_trained` is false if the update has only zeros."""
         given_up = self._driver.given_up
         assert given_up is not None
         # An empty update that this peer has taken back itself is not worth a report.

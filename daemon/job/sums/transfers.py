@@ -228,7 +228,6 @@ class Incoming:
         return ()
 
     def close(self) -> None:
-        """Cancel the transfers, free their memory, and count their bytes."""
         for pieces in self._pieces.values():
             for piece in pieces.values():
                 piece.scope.cancel()
@@ -236,7 +235,6 @@ class Incoming:
             pieces.clear()
 
     async def _fetch(self, peer: str, kind: str, piece: Piece) -> None:
-        """Fetch a member's share or slice, until it arrives or the sum has to fail."""
         local = self._local
         stream = stream_of(kind, self._key)
 
