@@ -187,9 +187,6 @@ class Bootstrapper:
         """Replace this peer's model by the average of the neighbours' trained models. If this peer
         has completed rounds of this run, only the models of its peers to follow are used. Returns
         the round to continue at; None if there are no such neighbours.
-
-        Donors whose models do not arrive are asked again. If b neighbours may be Byzantine, the
-        peer waits a limited time for more than 2b models.
         """
         until = trio.current_time() + TOO_FEW_DONORS_S
         while donors := self._donors_at_start(own_state):
@@ -267,8 +264,7 @@ class Bootstrapper:
         return round
 
     async def _replace_model(self, donors: Sequence[str]) -> int | None:
-        """Replace this peer's model by the donors' average, fragment by fragment, and jump to their
-        round. Returns that round, or None if too few models arrived."""
+        """Return the round to which this peer has jumped; None if too few models arrived."""
         self._local.progress.start.fetched_bytes = 0
         # Holders all have the same model, so ask only one. After a failure, the next call asks
         # another.
@@ -371,7 +367,6 @@ class Bootstrapper:
         return sorted(claims, reverse=True)[self._max_byzantine]
 
     def _donors(self, min_round: int) -> tuple[str, ...]:
-        """The neighbours that have completed `min_round` rounds and have a model of this layout."""
         return self._local.view.donors(self._local.train_state(), min_round)
 
 

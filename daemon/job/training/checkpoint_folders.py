@@ -233,9 +233,7 @@ def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
 
 
 def _is_same_run_of_experiment(job: Job, earlier: Job | None) -> bool:
-    """Whether both jobs are the same run of an experiment, or neither job belongs to an
-    experiment.
-    """
+    """This is also true if neither job belongs to an experiment."""
     return job.experiment == (Experiment() if earlier is None else earlier.experiment)
 
 

@@ -133,12 +133,8 @@ class Conclusion:
         return tally.has_final_model or was_finished_by_old_release
 
     async def _finish_script(self, reason: str) -> None:
-        """Store the run's outcome, print the closing lines in the script's terminal, and tell the
-        script that it has finished.
-        """
         job = self._job
         progress = self._local.progress
-        # Send the others this peer's scores, unless they have to be withheld.
         why_withheld = self._owners.post()
         if self._exchange.is_all_or_nothing or self._local.ends_with_merge(job):
             await self._one_model.until_confirmed()  # a short wait for the others' hashes
@@ -191,7 +187,6 @@ class Conclusion:
                 await self.conclude(TAKEN, is_new_model=True)
 
     def _report_end(self, reason: str) -> None:
-        """Report that the job is finished, and whether this peer was alone at the end."""
         local = self._local
         monitors = self._monitors
         number = self._local.progress.position.round

@@ -247,7 +247,6 @@ class Configuration:
         """This peer's part of the data set, None if the data set is not partitioned."""
         if job.partition.kind == "none":
             return None
-        # Take the part that the owner has set. Otherwise claim one, and remember it for a restart.
         owners_part = configured_part(self._config.own_part, job.partition)
         remembered = int(await self._store.in_thread(self._store.get, "part", "-1"))
         local = self._local
@@ -319,9 +318,7 @@ class Configuration:
         return dataclasses.replace(configured, notes=(*configured.notes, *notes))
 
     async def _note_data(self, run: str, configured: Configured) -> bool:
-        """Record the learner's description of this peer's data. Returns whether they have changed
-        in a way that was not reported before.
-        """
+        """Return whether this peer's data have changed in a way that was not reported before."""
         local = self._local
         progress = self._local.progress
         progress.data.fingerprint = configured.fingerprint
@@ -347,7 +344,6 @@ class Configuration:
         return True
 
     async def _note_contribution(self, configured: Configured) -> None:
-        """Record this learner's data and first model in this peer's contribution to the run."""
         digest = ""
         with suppress(StoreFailed):  # the store reports a full disk, and training goes on
             digest = await self._store.in_thread(data_digest, self._store, configured.fingerprint)
@@ -375,7 +371,7 @@ class Configuration:
         digest = configured.facts  # '' if the job itself defines what the inputs mean
         if not digest:
             return ""
-        # The run begins with this release, so remember that its inputs are compared strictly.
+        # The run begins with this release.
         if not configured.round:
             await self._store.in_thread(self._store.put, {COMPARED: run})
             return digest

@@ -204,7 +204,6 @@ class Defaults:
             is_decided = traits == last_choice.script or self._has_trained(posted, runs)
             if script is not None and is_decided and open_settings == last_choice.keys:
                 return job, last_choice
-        # The job names its algorithm, so there is nothing to choose.
         if NAME not in open_settings:
             return job, Choice(mixes_with_all=is_graph_open and job.plan.auto, scales_steps=True)
         job, reason = choose(
@@ -334,8 +333,7 @@ class Defaults:
         save: Callable[[], Awaitable[None]],
         post: Post,
     ) -> None:
-        """Announce that the run gives way, save it, and submit the job again with dpsgd for
-        `member`."""
+        """Submit the job again with dpsgd, for the older `member`."""
         self.announce(posted, replace(choice, gives_way=True))
         self._local.remember({GAVE_WAY: posted.run})
         if self._has_begun(posted):

@@ -155,8 +155,8 @@ class Ending:
     def is_early(self) -> bool:
         """Whether this peer stops now for early stopping (`daemon.job.monitors.early_end`).
 
-        The peers agree to stop when no model has improved for long. In a sync job, all stop at an
-        agreed round. In an async job, peers are in different rounds, so each peer stops at once.
+        In a sync job, all stop at an agreed round. In an async job, peers are in different rounds,
+        so each peer stops at once.
         """
         progress = self._local.progress
         last_round = progress.ending.last_round  # 0 while there is no agreement

@@ -125,7 +125,6 @@ class FirstRound:
         return self._waits_for_features() or self._waits_for_weights() or self._waits_for_scripts()
 
     def _waits_for_scripts(self) -> str:
-        """Return a reason while an expected member is not ready, for a limited time."""
         local = self._local
         members = local.members
         has_begun = local.progress.position.round > self._start_round
@@ -153,7 +152,6 @@ class FirstRound:
         )
 
     def _waits_for_weights(self) -> str:
-        """Return a reason while a neighbour fetches the first weights quickly enough."""
         local = self._local
         now = trio.current_time()
         if local.progress.position.round or not self._trains_script or self._have_others_begun():
@@ -191,7 +189,6 @@ class FirstRound:
             self._local.report("train.warning", data)
 
     def _waits_for_features(self) -> str:
-        """Return a reason while members still compute their features, and no round has begun."""
         local = self._local
         now = trio.current_time()
         local.progress.start.awaited = ()  # the names that the status shows

@@ -103,8 +103,7 @@ class FirstWeights:
             return
         own_sha256 = await self._hash()
         while True:
-            # Step 1: if a neighbour has begun, take its weights, even if they are still untrained.
-            # Prefer the leader. Only an all-or-nothing exchange tries further donors.
+            # A neighbour that has begun is the donor, even if its weights are still untrained.
             begun_neighbours = local.view.donors(local.train_state(), min_round=0, trained=False)
             donors = sorted(begun_neighbours, key=lambda peer: peer != self._leader)
             donors_to_try = donors if is_all_or_nothing else donors[:1]
@@ -117,8 +116,8 @@ class FirstWeights:
                     local.progress.start.first_sha256 = await self._hash()
                     await self.on_replaced(f"those of {self._describe_donor(donor)}")
                     return
-            # Step 2: decide whether to wait for another peer's script. If there is no reason to
-            # show (None or SILENT_WAIT), an all-or-nothing exchange may have one of its own.
+            # If there is no reason to show for a wait (None or SILENT_WAIT), an all-or-nothing
+            # exchange may have one of its own.
             wait_reason = self._why_wait(trio.current_time() - began)
             if is_all_or_nothing and not wait_reason:
                 wait_reason = self._why_not_joint_yet(donors) or wait_reason
@@ -131,7 +130,6 @@ class FirstWeights:
         self._keep_own_weights(sha256=own_sha256)
 
     def _keep_own_weights(self, *, sha256: str) -> None:
-        """Make this script's weights the first weights, and offer the neighbours their hash."""
         self._local.progress.start.first_sha256 = sha256
         self._show("those of this peer's script")
 

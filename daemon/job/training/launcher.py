@@ -103,7 +103,6 @@ class Launcher:
     async def _run_with_model(
         self, posted: PostedJob, stage: Scope, learners: LearnerKeeper
     ) -> None:
-        """Load the job into a learner, and train."""
         try:  # import only here, because a daemon without a job does not need the training code
             from daemon.job.training.run import Run
         except Upgraded as error:  # gossipd's files were replaced while this daemon runs
@@ -112,8 +111,7 @@ class Launcher:
         local = self._local
         progress = self._local.progress
         configuration = self._configuration
-        # Find the saved runs whose model this run may continue. `related_runs` limits the search in
-        # an experiment, which may have many runs. `gave_way` names the last run that gave way.
+        # `related_runs` limits the search in an experiment, which may have many runs.
         related_runs = self._experiments.related_versions(posted.job, also=self._last_run)
         runs = await self._store.in_thread(saved_runs, self._config.data_dir, related_runs)
         continuable = await configuration.continuable(posted, runs)

@@ -199,7 +199,6 @@ class Loop:
         )
         # The parts for the end of the run. `_final_models` has the members' notices about their
         # final models. `_one_model` announces this peer's, and adopts one that prevails.
-        # `_conclusion` evaluates, saves and reports it.
         self._final_models = final_models
         self._one_model = OneModel(setup, exchange, final_models, self._bootstrapper.take_final)
         self._conclusion = Conclusion(
@@ -270,7 +269,6 @@ class Loop:
             await self._one_model.post()
 
     async def _begin(self) -> None:
-        """Wait for the neighbours' states, and choose the first model and round."""
         own_state = self._local.train_state()
         async with self._layout_errors():
             await self._bootstrapper.wait_for_neighbours(own_state)
@@ -299,7 +297,6 @@ class Loop:
     # A round.
 
     async def _train_next_round(self) -> None:
-        """Train one round, keep the best model, and save a checkpoint if one is due."""
         progress = self._local.progress
         round_before = progress.position.round
         if (result := await self._round(round_before + 1)) is None:
@@ -388,7 +385,6 @@ class Loop:
         return _Wait(reason, until=trio.current_time() + CHECK_S, peers=peers)
 
     async def _wait(self, wait: _Wait) -> None:
-        """Show why the loop waits, and wait for a change."""
         local = self._local
         if local.pause:
             self._stage.hold(local.pause)
@@ -404,9 +400,7 @@ class Loop:
 
     @property
     def _has_no_next_round(self) -> bool:
-        """Whether the run is over, or this peer's joint model is outdated. In both cases, the loop
-        need not wait for a next round.
-        """
+        """Whether the run is over, or this peer's joint model is outdated."""
         return self._ending.is_due() or (
             self._exchange.is_all_or_nothing and bool(self._catch_up.peers_to_follow())
         )
@@ -436,7 +430,6 @@ class Loop:
                 await self._work.warn("layers", OTHER_LAYERS.format(local.name_of(other)))
 
     async def _compare_optimizers(self) -> None:
-        """Warn while the scripts' optimizers differ."""
         if not self._job.trains_script:
             return
         if warning := await self._optimizers.warning():
@@ -445,14 +438,13 @@ class Loop:
             self._monitors.end_warning(OPTIMIZERS)
 
     async def _warn_of_plan(self) -> None:
-        """Show the planner's warning about a member that disturbs the plan, while it has one."""
+        """Warn while a member disturbs the plan."""
         if warning := self._exchange.planner.warning:
             await self._work.warn(PLAN, warning)
         else:
             self._monitors.end_warning(PLAN)
 
     async def _warn_of_preparation(self) -> None:
-        """Warn while a neighbour prepares its data with another version of the preparation."""
         local = self._local
         own_state = self._local.train_state()
         others = local.view.prepare_otherwise(own_state) if own_state.trained else {}
@@ -503,8 +495,6 @@ class Loop:
         return result
 
     def _record(self, result: RoundResult) -> None:
-        """Show, report and store a result. That of a turn with several rounds is split into one row
-        for each round."""
         local = self._local
         round_results = result.by_round()
         self._last_result = round_results[-1]
@@ -553,9 +543,8 @@ class Loop:
         )
 
     async def _end(self, reason: str) -> None:
-        """Do all that follows the last round. `reason` says why the run ends early, or is ''."""
+        """`reason` says why the run ends early, or is ''."""
         is_all_or_nothing = self._exchange.is_all_or_nothing
-        # Take the latest joint model, if another member has completed more rounds.
         while is_all_or_nothing and (peers_to_follow := self._catch_up.peers_to_follow()):
             await self._catch_up.follow(peers_to_follow)
         reason = self._ending.reason or reason
@@ -610,7 +599,7 @@ class Loop:
             await self._best.see(merged)
 
     async def _before_merge_step(self) -> None:
-        """Wait while training is paused. Evaluate first, so that the status has metrics."""
+        """Evaluate before a pause, so that the status has metrics meanwhile."""
         if self._local.pause:
             await evaluate_last(self._local, self._learner)
         await self._local.wait_while_paused(self._stage)

@@ -89,9 +89,6 @@ class PeopleWait:
             self.look_at = math.inf
 
     def _follow_own_state(self) -> None:
-        """Remember whether the run has finished, and whether this peer's data or script are at
-        fault.
-        """
         progress = self._local.progress
         if progress.state.is_finished:
             self._finished_run = progress.run
@@ -106,9 +103,7 @@ class PeopleWait:
             self._own_fault = _status_without_place(progress.reason, reasons.NO_SCRIPT)
 
     def _why_waiting(self, job: Job) -> Status | None:
-        """Return the status that says which action of people the job waits for, or None."""
         local = self._local
-        # First the causes at this peer.
         if self._own_fault is not None:
             return self._own_fault
         # `local.pause` says who has paused training, or is ''. `local.paused` is true if this
@@ -124,7 +119,6 @@ class PeopleWait:
             message = Message("sites have joined since your approval", approve)
             return _status_without_place(message, reasons.APPROVAL)
 
-        # Then the causes at other members.
         held_up = self._held_up_members()
         if sites := self._awaited_sites(job, held_up):
             return _status_without_place(Message(f"the study waits for {in_words(sites)}"))

@@ -173,8 +173,6 @@ class Run:
         )
 
     def _on_model_loaded(self) -> None:
-        """Put the model's layout and size into the status. If the model comes from a checkpoint,
-        report that, and restart the algorithm's sums."""
         local = self._local
         configured = self._configured
         progress = self._local.progress
@@ -302,7 +300,6 @@ class Run:
         return blob
 
     def _check_serving(self) -> None:
-        """Raise FetchFailed if this peer is in a state in which it has no model to give."""
         if self._local.progress.state.lacks_model:
             raise FetchFailed(f"this peer is {self._local.progress.state}")
 
@@ -335,8 +332,7 @@ class Run:
         return taken.round, vector
 
     async def _import(self, path: str, file: Path) -> Imported:
-        """Replace the model by that in `file` between two rounds, and update all that depends on
-        it. `path` is the name that the owner is shown."""
+        """Replace the model by that in `file`. `path` is the name that the owner is shown."""
         local = self._local
         progress = self._local.progress
         async with self._round_lock:

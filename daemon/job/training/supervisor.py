@@ -89,9 +89,7 @@ class Supervisor:
         extension: Extension,
         experiments: Experiments,
     ) -> None:
-        """`start_learner` is a context manager that starts a new learner for a run. The learner
-        ends with the block. `config.job` is the id by which `places` knows this job.
-        """
+        """`config.job` is the id by which `places` knows this job."""
         self._local = local
         self._board = board
         self._config = config
@@ -193,7 +191,6 @@ class Supervisor:
             is_computing_features = local.progress.start.features is not None
             if is_computing_features and not self._places.has(self._config.job):
                 self._cancel_learner()  # the features are continued in the job's next time slice
-            # The place is lost while a run is loaded.
             if self.current is not None and not self._places.has(self._config.job):
                 self._resting = {self.current.run: local.progress.status} if is_done else {}
                 await self.save(evaluates=True)
@@ -214,8 +211,7 @@ class Supervisor:
                 await local.news()
 
     def _follow_people(self) -> None:
-        """Let other jobs go first while this one waits for a person's action, such as an
-        approval."""
+        """Let other jobs go first while this one waits for a person's action."""
         self.people.update(self._runnable, self._places.time_slice)
         self._places.set_waiting(self._config.job, self.people.status is not None)
 
@@ -291,10 +287,7 @@ class Supervisor:
             await self._supervise(LearnerKeeper(self._start_learner, nursery, self._board))
 
     async def _supervise(self, learners: LearnerKeeper) -> None:
-        """Wait for a job, run its learner until it fails, wait for the delay, and repeat.
-
-        `learners` keeps a learner process alive between the runs of a script's experiment.
-        """
+        """`learners` keeps a learner process alive between the runs of a script's experiment."""
         wait_s = FIRST_RESTART_S
         while True:
             posted = await self._next_job(learners)
@@ -380,7 +373,6 @@ class Supervisor:
         return "" if obstacle is None else f"{obstacle.state}: {obstacle.reason}"
 
     def _obstacle(self, posted: PostedJob | None) -> Status | None:
-        """Return the obstacle if the job may not run here; otherwise None."""
         if posted is not None and self._board.withdrawal:
             return Status(State.STOPPED, Message(self._board.unapproved), reasons.STOPPED)
         if self._stopped:
@@ -421,7 +413,6 @@ class Supervisor:
         return error
 
     def _is_permanent(self, error: BaseException) -> bool:
-        """Whether a restart of the learner cannot solve the error."""
         if isinstance(error, LearnerFailed):
             # While loading, the kind "model" means that the model cannot be built. Later it means
             # that the model has diverged, and a restart from a checkpoint can help.
@@ -432,7 +423,6 @@ class Supervisor:
         return isinstance(error, PartImpossible)
 
     async def _wait_for_user(self, error: BaseException) -> None:
-        """Report that the job cannot run here, and wait until it is stopped or replaced."""
         kind = "data"
         reason_code = reasons.NO_PART
         if isinstance(error, LearnerFailed):
