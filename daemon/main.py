@@ -154,7 +154,6 @@ async def _serve_control(control: ControlApi, node: Node) -> None:
 
 
 async def _until_it_leaves(node: Node) -> None:
-    """Wait until the node is stopped; then save the model and leave the network."""
     await node.stopped()
     if not node.wants_restart:
         notify("STOPPING=1")
@@ -172,9 +171,7 @@ async def _open_node(
     control: ControlApi,
     read_config: Callable[[], Config],
 ) -> AsyncIterator[Node]:
-    """Get a node from `_open_overlay`, restore its jobs, and start its background tasks. They end
-    with the block. Raises StartFailed.
-    """
+    """Yield a node whose background tasks end with the block. Raises StartFailed."""
     async with AsyncExitStack() as stack:
         try:
             opened = _open_overlay(config, store, credentials, control, read_config)
@@ -274,7 +271,6 @@ async def _open_overlay(
 
 
 def _learner_starter(pools: Pools, job_config: Config) -> StartLearner:
-    """Return the context manager that starts a learner for one job."""
     log_file = job_config.data_dir / "learner.log"
     nice = job_config.learner.nice
 

@@ -117,7 +117,6 @@ class Node:
         return self.catalogue
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
-        """Record an event."""
         self.catalogue.report(kind, data)
 
     def use_certificate(self) -> None:
@@ -236,8 +235,7 @@ class Node:
 
 
 def _apply_limits(overlay: Overlay, settings: OverlaySettings) -> None:
-    """Apply the owner's limits for relaying and bandwidth. The settings give bandwidth in Mbit/s,
-    and the overlay takes bytes per second."""
+    """The settings give bandwidth in Mbit/s, and the overlay takes bytes per second."""
     overlay.limit_relaying(settings.relay)
     bytes_per_mbit = 1e6 / 8
     overlay.limit_bandwidth(

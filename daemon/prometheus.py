@@ -85,7 +85,6 @@ def _accuracy(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
 
 
 def _refused(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
-    """Count the neighbours' refused models by cause, over all peers."""
     counts: dict[tuple[str, ...], Value] = {}
     for (_, cause), count in _refused_by_peer(job).items():
         counts[cause,] = (counts.get((cause,)) or 0) + (count or 0)

@@ -166,8 +166,6 @@ class Reader:
 
 
 def _refusing(method: Method, reason: str) -> Method:
-    """Return the method with a handler that always fails with this reason."""
-
     @functools.wraps(method.handler)
     async def handler(*_: object, **__: object) -> NoReturn:
         raise RpcError(Code.NOT_TRAINING, reason)

@@ -311,9 +311,7 @@ class SiteTickets:
         return {site: at for site, (ticket, at) in self._tickets.items() if ticket in unused}
 
     def _publish_sites(self, tickets: dict[str, int]) -> None:
-        """Tell all members the expiry times of this issuer's open `tickets`, by site, and which
-        sites have joined.
-        """
+        """`tickets` has the expiry times of this issuer's open tickets, by site."""
         notices = self._catalogue.notices
         overlay = self._overlay
         if not self._credentials.may_enrol:
@@ -325,7 +323,6 @@ class SiteTickets:
             notices.publish(SITES, sites)
 
     def _read_published_sites(self) -> None:
-        """Collect from all issuers' notices which sites are invited, and which have joined."""
         invited: dict[str, int] = {}
         enrolled: set[str] = set()
         for notice, sites in self._catalogue.notices.read_signed(SITES):

@@ -89,14 +89,13 @@ class PortMapping:
         wait_s = AGAIN_S
         external_port = 0  # that of the last mapping; 0 before the first
         while True:
-            # Step 1: wait until a mapping is needed. A Trio event is cleared by replacing it.
+            # A Trio event is cleared by replacing it.
             with trio.move_on_after(CHECK_S):
                 await self._wanted.wait()
             is_needed = self._overlay.is_hidden or self._wanted.is_set()
             if not is_needed or not self._is_allowed():
                 self._wanted = trio.Event()
                 continue
-            # Step 2: open a mapping, and hold it for as long as it works.
             router = default_router()
             # Let `ask` wait for this new try, which may be at another router.
             if self._tried.is_set():
@@ -111,8 +110,8 @@ class PortMapping:
                 self.problem = str(error)
                 log.debug("no port is open on the router: %s", error)
                 wait_s = SOON_S if isinstance(error, PortLost) else min(2 * wait_s, AGAIN_S)
-            # Step 3: pause. A request of `ask` stays in force while a lost mapping is being
-            # restored, and is forgotten otherwise.
+            # A request of `ask` stays in force while a lost mapping is being restored, and is
+            # forgotten otherwise.
             if wait_s == AGAIN_S:
                 self._wanted = trio.Event()
             self._tried.set()

@@ -196,8 +196,8 @@ async def _serve_network(
     signer = credentials.signer()
     keeper = MemberKeeper(store)
     transport = Tls(Tcp(), credentials.contexts())
-    # The incarnation must rise with each start. With a random step, two relays with copies of one
-    # data directory notice each other.
+    # With a random step in the incarnation, two relays with copies of one data directory notice
+    # each other.
     incarnation = int(store.get("incarnation", "0")) + 1 + secrets.randbelow(MAX_INCARNATION_STEP)
     given_name = options.name or store.get("name")
     store.put({"incarnation": str(incarnation), "name": given_name})

@@ -125,7 +125,6 @@ def _stored_events(history: RunHistory) -> list[StoredEvent]:
 
 
 def _note_own_state(history: RunHistory, job: LocalJob) -> None:
-    """Describe this peer's model, data and results in the history."""
     progress = job.local.progress
     history.setdefault("began_at", time.time())
     if progress.is_ready:  # a learner has loaded the run
@@ -152,7 +151,6 @@ def _note_own_state(history: RunHistory, job: LocalJob) -> None:
 
 @functools.cache
 def _versions() -> dict[str, str]:
-    """Return the versions of the software that computes the results."""
     versions = {"gossipd": VERSION, "protocol": str(PROTOCOL_VERSION)}
     for library in ("torch", "torchvision", "opacus"):
         try:

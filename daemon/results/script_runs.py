@@ -75,8 +75,8 @@ class _Settings(dict[str, Any]):
 
 @dataclass(frozen=True, slots=True)
 class _Run:
-    """A run with all that is stored about it. `row` is the number of its row in the table; None if
-    it has not trained here yet.
+    """A run with all that is stored about it. `number` is that of its row in the table; None if it
+    has not trained here yet.
     """
 
     number: int | None
@@ -267,7 +267,7 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
 
 
 def _add_outcome(entry: DescribedRun, outcome: Outcome, *, me: str) -> None:
-    """Fill in what is known of a finished run. `outcome.last` is its final model's evaluation."""
+    """`outcome.last` is the final model's evaluation."""
     entry["at"] = outcome.at
     entry["state"] = "finished alone" if outcome.is_alone else "finished"
     entry["round"] = outcome.round

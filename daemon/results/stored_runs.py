@@ -155,9 +155,7 @@ class StoredRuns:
         raise RpcError(Code.UNKNOWN_RUN, message)
 
     async def _evaluate_or_export(self, saved: SavedRun, export: str = "") -> dict[str, Any]:
-        """Evaluate a saved model in a child process or, if `export` is a path, write the model
-        there.
-        """
+        """`export` is the path to write the model to; '' evaluates it."""
         _require_checkpoint(saved)
         config = self._job.config
         job = self._job_of(saved)
@@ -192,8 +190,9 @@ class StoredRuns:
         return await self._ask_child(question, sandbox)
 
     async def _ask_child(self, question: Question[Answer], reach: Reach | None) -> Answer:
-        """Answer a question in a child process. Another job may be training, so the process has a
-        learner's low priority. Raises RpcError."""
+        """Another job may be training, so the process has a learner's low priority. Raises
+        RpcError.
+        """
         async with self._job.checkpoint_reader:  # a lock
             try:
                 return await ask(question, reach=reach, nice=self._job.config.learner.nice)

@@ -182,7 +182,6 @@ def _read_head(data_dir: Path) -> tuple[int, str]:
 
 
 def _parse_entry(line: bytes) -> Entry | None:
-    """Parse a line; None unless it is a JSON object with all KEYS."""
     with contextlib.suppress(ValueError, RecursionError):
         match json.loads(line):
             case {"number": int(), "hash": str(), "details": dict()} as entry if {*entry} >= KEYS:

@@ -127,7 +127,6 @@ class _LimitedTarInfo(tarfile.TarInfo):
     """A file in an archive, with a limit on its headers."""
 
     def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:  # tarfile's hook for this
-        """Refuse a header that is too large, before tarfile reads it into memory."""
         # Long names and attributes are stored as entries that are no regular files.
         if not self.isreg() and self.size > MAX_HEADER_BYTES:
             limit = amount(MAX_HEADER_BYTES)
@@ -163,7 +162,6 @@ def restore(file: Path, data_dir: Path) -> Restored:
 
 
 def _unpack_database(tar: tarfile.TarFile, entry: tarfile.TarInfo, path: Path) -> Restored:
-    """Create the database, and drop from it whatever may have changed since the copy was made."""
     unfinished = path.with_name(f"{path.name}.part")
     _unpack(tar, entry, unfinished)
     with contextlib.closing(sqlite3.connect(unfinished)) as db, db:
@@ -211,7 +209,6 @@ def _local_names(tar: tarfile.TarFile, file: Path) -> list[tuple[str, tarfile.Ta
         is_absolute = path.is_absolute() or Path(entry.name).is_absolute()
         if not entry.isreg() or is_absolute or ".." in path.parts:
             raise tarfile.TarError(f"{entry.name!r} is a link, a device or outside the directory")
-        # Change each part of the path that is no valid file name on this system.
         name = "/".join(
             part if names.is_name(part) else names.portable(part) for part in path.parts
         )

@@ -193,7 +193,6 @@ class Database:
             return call()
 
     def _explained(self, error: sqlite3.Error) -> StoreFailed:
-        """Convert the error of a write to StoreFull if the disk is full, or else to StoreFailed."""
         # A full disk can also show as an "I/O error", when SQLite cannot enlarge its -shm file.
         free = shutil.disk_usage(self._path.parent).free
         if "full" in str(error) or ("disk I/O" in str(error) and free < WAL_BYTES):

@@ -97,7 +97,7 @@ def go_back(data_dir: Path) -> WentBack | None:
     there is no such copy. Raises OSError or sqlite3.Error.
     """
     database = data_dir / DATABASE
-    # Step 1: rename the copy to `chosen`, so that an interrupted call continues with the same copy.
+    # Rename the copy to `chosen`, so that an interrupted call continues with the same copy.
     chosen = data_dir / f"{DATABASE}.chosen"
     version = data_version(database)
     if not chosen.exists():
@@ -106,12 +106,12 @@ def go_back(data_dir: Path) -> WentBack | None:
             return None
         files.replace(older[0].folder, chosen)
     distrusted = {}
-    # If the copy's database is gone, an interrupted call has done everything up to step 4.
+    # If the copy's database is gone, an interrupted call had only its folder left to delete.
     if (chosen / DATABASE).exists():
-        # Step 2: keep the converted data as a copy, unless an interrupted call has replaced them.
+        # Keep the converted data as a copy, unless an interrupted call has replaced them.
         if data_version(chosen / DATABASE) < version:
             keep(data_dir, version)
-        # Step 3: add the copy's checkpoints, switch to its database, and only then delete the other
+        # Add the copy's checkpoints, switch to its database, and only then delete the other
         # checkpoints. So the database in use has its checkpoints at every moment.
         for relative_path in _checkpoint_folders(chosen):
             _link_tree(chosen / relative_path, data_dir / relative_path)
@@ -122,7 +122,7 @@ def go_back(data_dir: Path) -> WentBack | None:
         covered = _checkpoint_folders(data_dir) if covers_added_jobs else [Path(CHECKPOINTS)]
         for relative_path in covered:
             _delete_others(data_dir / relative_path, chosen / relative_path)
-        # Step 4: delete the copy, its database first.
+        # The copy's database is deleted first.
         files.remove(chosen / DATABASE)
     files.remove_tree(chosen)
     return WentBack(distrusted)
@@ -136,9 +136,7 @@ def data_version(database: Path) -> int:
 
 
 def _replace_database(database: Path, earlier: Path) -> dict[str, str]:
-    """Replace `database` by a copy of `earlier`, from which all state that may be outdated is
-    dropped. Returns a sentence for each kind of such state.
-    """
+    """Return a sentence for each kind of state that was dropped because it may be outdated."""
     unfinished = database.with_name(f"{database.name}.part")
     for suffix in ("", "-wal", "-shm"):
         files.remove(Path(f"{unfinished}{suffix}"))

@@ -252,7 +252,6 @@ def _key(revocation: Revocation) -> str:
 
 
 def _row(member: Member) -> dict[str, Any]:
-    """Convert a member to plain JSON values."""
     fields = msgspec.structs.asdict(member.entry)
     return {**msgspec.to_builtins(fields), "state": str(member.state)}  # bytes become Base64
 

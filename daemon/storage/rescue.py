@@ -105,8 +105,7 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
     it. Returns what may be missing, for the owner. Raises sqlite3.Error or OSError.
     """
     unfinished = path.with_name(f"{path.name}.rescued.part")
-    # The new database is built at `unfinished`, and renamed to `_rescued(path)` when the block
-    # ends.
+    # `unfinished` is renamed to `_rescued(path)` when the block ends.
     with (
         files.whole_path(_rescued(path), sync="contents", unfinished=unfinished),
         closing(_connect(unfinished)) as db,
@@ -120,11 +119,9 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
             db.execute("ATTACH ? AS damaged", (str(path),))
             (version,) = db.execute("PRAGMA damaged.user_version").fetchone()
         db.execute(f"PRAGMA main.user_version = {version:d}")
-        # Step 1: let SQLite copy each table.
         lost = [name for name in names if not _copy_table(db, name)]
         with suppress(sqlite3.Error):
             db.execute("DETACH damaged")
-        # Step 2: scan the file for the rows of the other tables.
         for name in lost:
             _insert_leaves(db, name, path)
         # Drop what may be outdated. This gives a sentence for the owner by each kind of state.
@@ -189,17 +186,14 @@ def _tables(db: sqlite3.Connection) -> list[str]:
 
 
 def _small_rows(db: sqlite3.Connection, name: str) -> Iterator[tuple[int, Sequence[Value]]]:
-    """Yield the rows of a table, each with its rowid. Yields nothing for the large
-    METRICS tables.
-    """
+    """Yield a table's rows with their rowids; nothing for the large METRICS tables."""
     if name not in METRICS:
         for rowid, *row in db.execute(f"SELECT rowid, * FROM {name}"):
             yield rowid, row
 
 
 def _is_sound(row: Sequence[Value]) -> bool:
-    """Whether a row's texts are free of damaged characters. SQLite does not notice damage inside a
-    row."""
+    """SQLite does not notice damage inside a row."""
     return not any(isinstance(value, str) and _UNSOUND.search(value) for value in row)
 
 
