@@ -32,8 +32,8 @@ class Cells:
     """The cells of a column: either `numbers`, or `texts` and `places`."""
 
     numbers: Numbers | None = None  # NaN where a cell is empty.
-    texts: tuple[str, ...] = ()  # The different texts.
-    places: Places | None = None  # For each row, the index of its text in `texts`.
+    texts: tuple[str, ...] = ()
+    places: Places | None = None
     # Whether the numbers look like ids: they have leading zeros, or more digits than a float.
     are_codes: bool = False
     labelled: Cells | None = None  # For numbers with value labels: the same column with the labels.
@@ -93,7 +93,6 @@ class Cells:
         return values[text_cells.places]
 
     def rows_with(self, texts: Iterable[str]) -> Mask:
-        """Return the mask of the rows that have one of these texts."""
         text_cells = self.as_texts
         chosen = set(texts)
         is_chosen = numpy.array([text in chosen for text in text_cells.texts], numpy.bool_)
@@ -114,7 +113,6 @@ class Cells:
         )
 
     def with_texts(self, change: Callable[[str], str]) -> Cells:
-        """Return the column with `change` applied to each distinct text."""
         return of_places(map(change, self.texts), self.places)
 
     def __iter__(self) -> Iterator[str]:
@@ -157,7 +155,6 @@ class Contents:
         column_index = len(self.names)
         kinds = {type(cell) for cell in cells if cell != ""}
         self.names.append(name)
-        # Numbers and `Typed` texts go into `typed`, and plain texts into `columns`.
         if kinds <= {int, float}:
             numbers = [numpy.nan if cell == "" else cell for cell in cells]
             self.typed[column_index] = of_numbers(

@@ -225,9 +225,7 @@ def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
 
 
 def _header_below_titles(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
-    """Return the place of the header and the column names, for a table that has only titles and
-    comments above it. Raises Unclear.
-    """
+    """Like `_header_from`, for a table that has only titles and comments above it."""
     # A job with a preparation below version WHOLE may have taken its names from the first line with
     # #. So try that first, without skipping comments.
     if preparation < WHOLE:

@@ -30,7 +30,6 @@ ONE_RECORD_PER_LINE_HINT = "write one record in each line (pandas: orient='recor
 
 
 def is_json(start: bytes) -> bool:
-    """Whether a file with these first bytes has JSON objects."""
     return START.match(start.decode(_encoding(start), "replace")) is not None
 
 

@@ -190,7 +190,6 @@ class Chunks(io.RawIOBase):
 
 @contextmanager
 def _explain_damage() -> Iterator[None]:
-    """Turn the errors of unpacking into Unclear."""
     try:
         yield
     except (zipfile.BadZipFile, lzma.LZMAError, zlib.error, EOFError, OSError) as error:

@@ -178,7 +178,6 @@ def _compact(table: Any) -> Any:
 
 
 def plain_fields(fields: Fields) -> dict[str, Any]:
-    """Return the types of the fields that are not nested, by name."""
     from pyarrow import types
 
     return {name: kind for name, kind in fields if not types.is_nested(kind)}
@@ -217,7 +216,7 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
         if pyarrow.types.is_duration(kind):
             contents.durations.add(tidy(name))
             contents.notes.append(f"{name}: its durations are read as days")
-        # Numbers and dates need no interpreting, so they go into `typed` instead of `columns`.
+        # Numbers and dates need no interpreting.
         is_typed = cells.numbers is not None or pyarrow.types.is_temporal(kind)
         if is_typed:
             contents.typed[len(contents.names)] = cells

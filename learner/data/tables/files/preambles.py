@@ -112,7 +112,6 @@ def has_numbers(cells: Sequence[str]) -> bool:
 def _fits(rows: Sequence[Row], place: int) -> bool:
     """Whether the row at `place` is the header of those below it."""
     row = rows[place]
-    # 1. The row itself.
     if has_numbers(row.cells) or place + MIN_ROWS >= len(rows) or _is_name_and_value(row):
         return False
     width = len(rows[place + 1].cells)
@@ -129,8 +128,7 @@ def _fits(rows: Sequence[Row], place: int) -> bool:
     if len(body) < MIN_ROWS:
         return False
 
-    # 2. The rows below. A name that occurs again in its column, or that means "missing", shows that
-    # the row is data.
+    # A name that occurs again in its column, or that means "missing", shows that the row is data.
     columns = [[tidy(record.cells[index]) for record in body] for index in range(width)]
     for name, cells in zip(map(tidy, row.cells), columns, strict=False):
         if name and (name in cells or is_missing_word(name)):
@@ -141,8 +139,8 @@ def _fits(rows: Sequence[Row], place: int) -> bool:
         return has_category and is_set_off and _is_widest(rows, place)
     if not has_numbers(body[0].cells):  # the next row may be the header, and is tested next
         return False
-    # 3. The rows above. One data row among them shows that this row is inside a table. But an empty
-    # line above this row suggests a new table, so then all of them must be data rows.
+    # One data row among the rows above shows that this row is inside a table. But an empty line
+    # above this row suggests a new table, so then all of them must be data rows.
     above = rows[max(0, place - ROWS_ABOVE) : place]
     data_rows_above = sum(_is_record(line, width, numeric) for line in above)
     return data_rows_above < (ROWS_ABOVE if _follows_gap(rows, place) else 1)
@@ -169,7 +167,6 @@ def _first_line_of_names(rows: Sequence[Row], place: int) -> int:
 
 
 def _same_width(rows: Sequence[Row]) -> list[Row]:
-    """Return the rows that have as many cells as the first."""
     return [row for row in rows if len(row.cells) == len(rows[0].cells)]
 
 

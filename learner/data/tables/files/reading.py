@@ -117,7 +117,6 @@ class Table:
         return replace(self, columns=dict(self.columns))
 
     def named_columns(self) -> dict[str, Cells]:
-        """Return the columns that have a heading in the file."""
         return {
             name: cells for name, cells in self.columns.items() if self.unclear.get(name) != NO_NAME
         }
@@ -235,8 +234,7 @@ def _sheet_cell(cell: float | str | list[str]) -> float | str:
 
 def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
     """Rewrite numbers and dates in standard form, and drop what is no data. Raises Unclear."""
-    # 1. Name the columns, and select those with texts. Only texts need to be rewritten. An entry of
-    # `contents.columns` is None if all cells of that column are typed.
+    # Only texts need to be rewritten. A column is None if all its cells are typed.
     index_by_name, unclear = _named(contents)
     text_columns = {
         name: column
@@ -244,7 +242,7 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
         if (column := contents.columns[place]) is not None and column.numbers is None
     }
     notes = contents.notes
-    # 2. Find the columns with numbers such as 1 234. Older preparations do not read these.
+    # Older preparations do not read numbers such as 1 234.
     spaced = [
         name
         for name, column in text_columns.items()
@@ -252,8 +250,8 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
     ]
     # Ranges such as "5 000 - 9 999" stay as written.
     bands = {name for name in spaced if are_bands(text_columns[name].texts)}
-    # 3. Find the decimal mark, once for the whole table. If the ordinary numbers leave it unclear,
-    # numbers such as 1 234,5 may still show it.
+    # One decimal mark holds for the whole table. If the ordinary numbers leave it unclear, numbers
+    # such as 1 234,5 may still show it.
     try:
         mark = (own.decimal or _mark(contents, [*text_columns.values()])) if text_columns else ""
     except Unclear:
@@ -262,11 +260,9 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
             raise
     if mark == ",":
         notes.append("your file is read with decimal commas")
-    # 4. Rewrite each text column.
     columns: dict[str, Cells] = {}
     for name, place in index_by_name.items():
         column = contents.columns[place]
-        # The typed cells are not rewritten, and are joined with the other cells afterwards.
         typed = contents.typed.get(place)
         if column is None or name not in text_columns:
             columns[name] = contents.typed[place] if column is None else column
@@ -290,7 +286,6 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
         # Keep a way to get the cells as the file has them.
         read_original = column.read_again or partial(joined, column, typed)
         columns[name] = replace(joined(rewritten, typed), read_again=read_original)
-    # 5. Build the table, and drop the rows that are no records.
     all_rows = numpy.arange(len(next(iter(columns.values()))))
     table = Table(
         columns,
@@ -387,7 +382,6 @@ def _superfluous_rows(table: Table, has_later_chunk: bool) -> Mask:
     notes = table.notes
     first_column = next(iter(columns.values()))
     first_name = next(iter(columns))
-    # 1. Rows in which every cell is missing.
     is_left_out = numpy.ones(len(first_column), numpy.bool_)
     for column in columns.values():
         if not is_left_out.any():
@@ -396,7 +390,7 @@ def _superfluous_rows(table: Table, has_later_chunk: bool) -> Mask:
     if count := int(is_left_out.sum()):
         rows = f"{count} rows without any value are" if count > 1 else "a row without any value is"
         notes.append(LeftOutNote(f"{rows} left out ({table.places(is_left_out)})"))
-    # 2. Rows that repeat the header, as when several files were joined.
+    # The header may be repeated, as when several files were joined.
     if first_name in first_column.texts:
         repeated = first_column.rows_with([first_name])
         for other, column in columns.items():
@@ -409,9 +403,8 @@ def _superfluous_rows(table: Table, has_later_chunk: bool) -> Mask:
                 )
             )
             is_left_out |= repeated
-    # 3. The last remaining row, if its first cell is a word such as "Total". If more chunks follow,
-    # records may follow too. The row then counts as last only if this chunk ends with a left-out
-    # row, such as an empty one.
+    # The last remaining row may be a sum. If more chunks follow, records may follow too. The row
+    # then counts as last only if this chunk ends with a left-out row, such as an empty one.
     last_kept_row = len(is_left_out) - 1 - int(numpy.argmin(is_left_out[::-1]))
     if first_column.numbers is None and first_column.places is not None and not is_left_out.all():
         text = first_column.texts[first_column.places[last_kept_row]]

@@ -105,7 +105,6 @@ def read(packed: Packed, form: str) -> Contents:
         raise Unclear(
             Message(f"is no readable file of {program} ({reason})", "save it as .csv")
         ) from None
-    # Unpack what `_column_for_parent` has packed.
     contents = Contents(names=[], columns=[], notes=notes)
     partly_labelled = []
     for name, shown_as, numbers, texts, places, labels, description in columns:
@@ -118,7 +117,6 @@ def read(packed: Packed, form: str) -> Contents:
             )
             continue
         cells = _column(numpy.frombuffer(numbers).copy(), program, shown_as, dict(labels))
-        # The file states the type of these cells, so they go into `typed` instead of `columns`.
         contents.typed[len(contents.columns)] = cells
         contents.columns.append(None)
         if cells.labelled is not None:

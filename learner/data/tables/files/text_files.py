@@ -290,7 +290,6 @@ class Growing:
         self._length = 0
 
     def add(self, values: Any) -> None:
-        """Append an array."""
         end = self._length + len(values)
         if end > len(self._array):
             grown = numpy.empty(2 * end, self._array.dtype)
@@ -301,7 +300,6 @@ class Growing:
 
     @property
     def whole(self) -> Any:
-        """All that was appended."""
         return self._array[: self._length]
 
 
@@ -312,11 +310,9 @@ class Numbers:
         self._numbers = Growing(expected, numpy.float64)
 
     def add(self, block: Any, rows: slice = ALL) -> None:
-        """Append these rows of a pyarrow array."""
         self._numbers.add(numbers_of(block)[rows])
 
     def cells(self) -> Cells:
-        """The whole column."""
         return Cells(self._numbers.whole)
 
 
@@ -345,7 +341,6 @@ class Texts:
         self._places.add(numpy.array(column_indices, numpy.int64).take(places))
 
     def cells(self) -> Cells:
-        """The whole column."""
         return Cells(texts=tuple(self._known), places=self._places.whole)
 
 

@@ -88,31 +88,27 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
     owner has set, or '' to detect it. Raises Unclear, OSError.
     """
     packed.check_beginning()
-    # 1. The encoding.
     raw, is_whole, longest_line = _sample(packed)
     text, encoding = _decoded(raw)
     notes = []
     if encoding == WINDOWS:
         line = _first_non_utf8_line(raw)
         notes.append(f"line {line} is not UTF-8: read as Windows text; check its accents")
-    # 2. The separator. Excel may write a first line that names it, such as "sep=;".
+    # Excel may write a first line that names the separator, such as "sep=;".
     sep_line = re.match(r'"?sep=(.)"?\s*\n', text)
     separator = sep_line[1] if sep_line else _table_separator(text, is_whole)
     rows = _rows(text, separator, is_whole)[1 if sep_line else 0 :]
     if not rows:
         raise Unclear("the file is empty")
-    # 3. The header.
     start = find_start(rows, preparation)
     names = start.names
     if separator != ",":
         notes.append(f"cells separated by {separator!r}")
     notes += start.notes
-    # 4. The size. Extrapolate the number of rows from the sample, and refuse a table that is too
-    # large. The size of a compressed file allows no such estimate.
+    # Refuse a table that will be too large. A compressed file's size allows no such estimate.
     data_rows = [row.cells for row in rows[start.first_record :] if len(row.cells) == len(names)]
     expected_rows = 0 if packed.codec else len(data_rows) * packed.size_bytes // len(raw)
     sizes.check_cells(expected_rows * len(names))
-    # 5. The decimal mark and the types of the columns, from the first rows.
     data_rows = data_rows[: max(SAMPLE_LINES, CELLS_FOR_TYPES // len(names))]
     cells = [tidy(cell) for row in data_rows for cell in row]
     try:
@@ -224,7 +220,6 @@ def _decoded(raw: bytes) -> tuple[str, str]:
 
 
 def _first_non_utf8_line(raw: bytes) -> int:
-    """Return the number of the first line that is not valid UTF-8."""
     try:
         codecs.getincrementaldecoder("utf-8")().decode(raw)
     except UnicodeDecodeError as error:

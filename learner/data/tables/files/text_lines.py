@@ -32,7 +32,6 @@ class Some:
     first: list[Row] = field(default_factory=list)
 
     def add(self, row: Row) -> None:
-        """Count a row, and keep it if it is among the first SHOWN_LINES."""
         self.count += 1
         if len(self.first) < SHOWN_LINES:
             self.first.append(row)
@@ -49,7 +48,6 @@ class Survey:
 
     @property
     def notes(self) -> list[str]:
-        """The notes about stray marks and cells of several lines, with their line numbers."""
         notes = []
         if count := self.stray.count:
             lines = in_lines([row.begin for row in self.stray.first], count)
