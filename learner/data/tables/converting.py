@@ -121,8 +121,8 @@ class Conversion:
         value.
         """
         self._check_brackets()
-        # Report a spreadsheet's errors, such as #DIV/0!. Check that some row has the error, because
-        # `cells.texts` may also list texts that occur only in other chunks of a long file.
+        # `cells.texts` may also list texts that occur only in other chunks of a long file. So check
+        # that some row has the error, such as #DIV/0!.
         error_texts = filter(rules.SHEET_ERROR.fullmatch, cells.texts)
         if errors := [text for text in error_texts if cells.rows_with([text]).any()]:
             lines = self.table.places(cells.rows_with(errors))
@@ -162,7 +162,6 @@ class Conversion:
         return self._setting_remedy(lead, "missing", codes, page=AS_MISSING, field="missing")
 
     def _ask_for_words(self, lead: str, values: Iterable[str]) -> Remedy:
-        """Build the remedy that asks for the owner's words for these values of the job."""
         words = {
             **dict.fromkeys([*values][:MAX_HINTED], "…"),
             **self.own.values.get(self.name, {}),
@@ -302,14 +301,14 @@ class Conversion:
         # The owner has answered with an empty entry, or with one that names all unlisted values.
         is_confirmed = self.name in self.own.values and not self.own.values[self.name]
         is_answered = is_confirmed or unlisted.keys() <= self.further_values().keys()
-        # 1. A column with many buckets expects unlisted values. Add a note only if the job lists
-        # many values, and still hardly any row has one of them.
+        # A column with many buckets expects unlisted values. Add a note only if the job lists many
+        # values, and still hardly any row has one of them.
         if column.buckets >= rules.MANY_BUCKETS:
             are_mostly_unlisted = unlisted_rows > MOSTLY * filled_rows
             if are_mostly_unlisted and len(column.values) >= MAX_HINTED and not is_answered:
                 self._note_few_listed([*unlisted])
             return
-        # 2. Guess the cause, to offer the right remedy: other numeric codes (1/2 for 0/1), or other
+        # Guess the cause, to offer the right remedy: other numeric codes (1/2 for 0/1), or other
         # words for the values that the table lacks.
         subject = named([f"{text} ({counted(count, 'row')})" for text, count in unlisted.items()])
         subject += " is not" if len(unlisted) == 1 else " are not"
@@ -323,8 +322,8 @@ class Conversion:
             remedies.append(self._ask_for_words("if only the words differ, ", absent))
         # Without any value in common, the whole column may be coded in another way.
         are_all_unlisted = unlisted_rows == filled_rows and len(column.values) > 1
-        # 3. Decide. A few unlisted rows are normal if the column has buckets, and the table has all
-        # listed values.
+        # A few unlisted rows are normal if the column has buckets, and the table has all listed
+        # values.
         if column.buckets and not absent and _are_few(unlisted_rows, filled_rows):
             return
         # An input column only gets a note, unless it seems to be coded in another way and the owner
@@ -338,7 +337,6 @@ class Conversion:
                 page=f"{subject} in the study, and kept apart from its values",
             )
             return
-        # 4. Refuse, with the remedies that fit.
         if not remedies:
             remedies.append(CORRECT_OR_ADD)
         elif column.predict and not seems_other_coding:
@@ -391,7 +389,6 @@ class Conversion:
         return values
 
     def _dates(self, cells: Cells, empty: Mask) -> Numbers:
-        """Convert a date column to days since 2000."""
         values = cells.converted(rules.days)
         # A compact date such as 20240321 does not count as a number.
         numbers = cells.converted(
@@ -452,13 +449,10 @@ class Conversion:
         self._refuse(Message(f"{finding} ({how})", remedy, page=finding), reasons.UNCLEAR)
 
     def _numbers(self, cells: Cells, empty: Mask) -> Numbers:
-        """Convert a numeric column, and check its unit, its coding and its codes for missing
-        values.
-        """
+        """Convert a numeric column, and check its unit, coding and codes for missing values."""
         column = self.column
         factor = self.own.factors.get(self.name)
-        # 1. Parse the cells, unless the file has stored them as numbers. The heading may name a
-        # unit in brackets, as in "weight (kg)".
+        # The heading may name a unit in brackets, as in "weight (kg)".
         heading_unit = brackets[1] if (brackets := BRACKETS.search(self.here)) else ""
         if cells.numbers is not None:
             values = numpy.where(empty, numpy.nan, cells.numbers) if empty.any() else cells.numbers
@@ -469,14 +463,13 @@ class Conversion:
                 levels = [*map(number_text, column.levels)]
                 hint = self._ask_for_words("", levels) if len(levels) > 1 else "correct these cells"
                 self._report_odd_cells(cells, odd, empty, hint)
-        # 2. Look for numbers such as 999 that may stand for a missing value, except those that the
-        # owner has explained in data.values.
+        # Numbers such as 999 may stand for a missing value, unless the owner has explained them.
         known = suspicions.known_sample(values)
         earlier_problem_count = len(self.problems)
         explained = {rules.number(value) for value in self.own.values.get(self.name, {})}
         codes = [code for code in suspicions.missing_codes(known, column) if code not in explained]
         code_question = self._question_about_codes(codes, values) if codes else NO_MESSAGE
-        # 3. Check the unit. The evidence is the owner's conversion factor, or else the unit in the
+        # The evidence for the unit is the owner's conversion factor, or else the unit in the
         # heading, or else the size of the numbers.
         if factor is not None:
             self._check_factor(known, factor)
@@ -494,8 +487,8 @@ class Conversion:
             ratio_text := suspicions.other_unit(known, column)
         ):
             self._refuse_far_numbers(known, ratio_text, code_question)
-        # After a problem in step 3, do not ask about the codes: that problem must be solved first,
-        # and may include the question.
+        # After a problem with the unit or coding, do not ask about the codes: that problem must be
+        # solved first, and may include the question.
         if code_question and len(self.problems) == earlier_problem_count:
             self.notes.append(Note(self.name, code_question, asks_about_codes=True))
         return values if factor is None else values * factor
@@ -547,7 +540,6 @@ class Conversion:
         if has_one_level:
             text += " the job's author had no other number, and can write its typical and spread."
             page += " the founder had no other number."
-        # Name the first cause that fits. In every case, also ask for a factor.
         if code_question:
             cause = suffixed(code_question, ".")
         elif end := suspicions.fitting_end(known, self.column):
@@ -655,7 +647,6 @@ class Conversion:
 
 
 def _are_few(rows: int, filled_rows: int) -> bool:
-    """Whether `rows` are so few that the others are still nearly all of the filled rows."""
     return rows <= (1 - MOSTLY) * filled_rows
 
 

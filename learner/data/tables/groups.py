@@ -161,7 +161,7 @@ def _are_alike(table: Table, name: str, ids: Digests, has_id: Mask) -> bool:
     rows = rows[numpy.argsort(ids[rows], kind="stable")]
     pairs = numpy.flatnonzero(ids[rows[1:]] == ids[rows[:-1]])
     pairs = pairs[:: len(pairs) // COMPARED_PAIRS + 1]
-    if len(pairs) < MIN_OTHERS:  # too few pairs for a comparison
+    if len(pairs) < MIN_OTHERS:
         return False
     first = rows[pairs]
     second = rows[pairs + 1]

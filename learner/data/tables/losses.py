@@ -108,11 +108,10 @@ def _count_merged(
     """Add the values of a category that the model cannot tell apart. `indices` has each row's index
     among the job's values.
     """
-    # 1. The values that the job does not list.
     if unlisted_count := int(((indices < 0) | (indices >= len(column.values))).sum()):
         account.add(Lost.MERGED, UNLISTED, name=name, count=unlisted_count)
-    # 2. Different spellings that became one listed value. Numbers may hide such spellings, as in 01
-    # and 1, or 1.10 and 1.1. In that case, use the file's original texts.
+    # Report different spellings that became one listed value. Numbers may hide such spellings, as
+    # in 01 and 1, or 1.10 and 1.1. In that case, use the file's original texts.
     may_hide_zeros = cells.numbers is not None and (cells.are_codes or has_fractions(cells.numbers))
     texts_as_written = cells.written if may_hide_zeros else cells.as_texts
     # All rows with one text have the same index, so it does not matter which of them is kept.
@@ -150,7 +149,6 @@ def _count_shared_labels(account: Account, name: str, cells: Cells) -> None:
 
 
 def has_fractions(numbers: Numbers) -> bool:
-    """Whether some of the numbers are not whole."""
     return bool((numbers > numpy.floor(numbers)).any())
 
 
@@ -228,7 +226,6 @@ def count_rows(
     targets = [name for name, column in columns.items() if column.predict]
     if not targets or not values.keys() >= set(targets):
         return []
-    # 1. A row is dropped if any predicted column has no value.
     rows_by_empty_target: dict[Message, Mask] = {}
     for name in targets:
         listed_in = columns[name].listed_in
@@ -239,14 +236,13 @@ def count_rows(
     dropped = numpy.logical_or.reduce([*rows_by_empty_target.values()])
     if not dropped.any():
         return []
-    # 2. Give each dropped row the first reason that applies. The exact `reasons` come first.
+    # Each dropped row gets the first reason that applies, so the exact `reasons` come first.
     causes: dict[Message, Mask] = {}
     unexplained = dropped
     for reason, rows in (*reasons.items(), *rows_by_empty_target.items()):
         if (rows & unexplained).any():
             causes[reason] = causes.get(reason, False) | (rows & unexplained)
             unexplained = unexplained & ~rows
-    # 3. Count the rows of each reason, by class where the class is known.
     outcome = next((name for name in targets if columns[name].classes), targets[0])
     for reason, rows in causes.items():
         counts = _by_class(columns[outcome], values[outcome][rows])
@@ -254,7 +250,7 @@ def count_rows(
             account.add(Lost.ROWS, reason, name=f"{outcome} = {value}", count=count)
         if count := int(rows.sum()) - sum(counts.values()):
             account.add(Lost.ROWS, reason, count=count)
-    # 4. Check whether one class is lost. If all rows are lost, no class is at a disadvantage.
+    # If all rows are lost, no class is at a disadvantage.
     if dropped.all():
         return []
     return [stop for name in targets for stop in _lost_classes(name, columns, values, causes)]

@@ -45,8 +45,8 @@ def read_column(
     """Convert one column into `fitted`, and note what is wrong with it. This removes the column
     from `table`.
     """
-    # Step 1: choose the form of the cells that fits the job's column: numbers, value labels or the
-    # file's texts. Then empty the cells with words for a missing value.
+    # `for_column` chooses the form of the cells that fits the job's column: numbers, value labels
+    # or the file's texts.
     words = all_words(own.values.get(name, {}))
     conversion = Conversion(table, name, here, column, own)
     original, note = for_column(conversion.before_labels(table.columns.pop(here)), column, words)
@@ -56,7 +56,6 @@ def read_column(
     if column.kind == "picture":
         cells, finding, are_many = picture_paths.located(table, original)
         _report(fitted, name, finding, are_many)
-    # Step 2: convert the cells to numbers, and count what is lost in that.
     empty = missing(cells)
     fitted.values[name] = values = conversion.values(cells, empty)
     losses.count_cells(fitted.account, name, column, original, values)
@@ -68,15 +67,14 @@ def read_column(
     is_measured = column.kind == "number" and column.spread and not conversion.problems
     if is_measured and (amounts := unread_amounts(original, values)):
         fitted.questions.append(Problem(name, amount_question(name, amounts), reasons.UNCLEAR))
-    # Step 3: keep the texts that are needed later: those of columns that the model reads as
-    # written, and a category's values that the job does not list.
+    # Keep the texts that are needed later: those of columns that the model reads as written, and a
+    # category's values that the job does not list.
     if column.kind in rules.WRITTEN:
         fitted.texts[name] = cells.as_texts
     if column.kind == "category":  # its `values` are indices into `column.values`
         if ((values < 0) | (values >= len(column.values))).any():
             fitted.unlisted[name] = in_jobs_words(cells, conversion.further_values())
         empty = numpy.isnan(values)  # `missing` counts "none", which may be one of the values
-    # Step 4: report missing values, and values that the job forbids.
     _report_missing(fitted, name, column, empty)
     if column.never_negative and (values < 0).any():
         fitted.problems.append(_negative_problem(name, table.places(values < 0)))
@@ -129,7 +127,6 @@ def read_time(
     name, event = events.time_and_event(fitted.columns) or ("", "")
     column = fitted.columns[name]
     without_time: dict[Message, Mask] = {}
-    # Check that the table has those other columns, and that they can be read.
     for other in filter(None, (column.censored_at, column.since)):
         if question := table.unclear.get(pairs.get(other, "")):
             fitted.problems.append(
@@ -145,7 +142,6 @@ def read_time(
                 Problem(name, problem.with_column().prefixed("needs "), problem.code)
             )
             return {}
-    # Compute each row's time from these columns, and put the result in place of the time's cells.
     if column.censored_at or column.since:
         if event not in fitted.values:  # it could not be read, which has been reported
             return {}
@@ -235,7 +231,6 @@ def read_group(fitted: MatchedTable, table: Table, pairs: Mapping[str, str], own
 
 
 def _report(fitted: MatchedTable, name: str, finding: Message, are_many: bool) -> None:
-    """Report wrong cells: as a problem if they are many, and otherwise as a note."""
     if are_many:
         fitted.problems.append(Problem(name, finding, reasons.KIND))
     elif finding:

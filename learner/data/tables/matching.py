@@ -231,11 +231,9 @@ def _with_stored_matching(fitted: MatchedTable, table: Table, own: OwnTable) -> 
 
 
 def _report_stops(fitted: MatchedTable, rows: int, *, is_strict: bool) -> None:
-    """Report the stops, and the inputs that have values only in dropped rows, as problems or
-    notes.
-    """
+    """Also report the inputs that have values only in dropped rows (`fitted.emptied`)."""
     stops = [(stop.column, stop.for_other_owner) for stop in fitted.stops]
-    # Such an input is in `fitted.emptied`. It is a stop only if no other input has values.
+    # Such an input is a stop only if no other input has values.
     has_input = any(
         not fitted.columns[name].predict
         and name not in fitted.emptied

@@ -231,8 +231,6 @@ def _numbers_as_dates(cells: Cells, convention: str) -> Cells:
 
 
 def in_jobs_words(cells: Cells, words: OwnWords) -> Cells:
-    """Replace the owner's words in a column by the job's values. `words` maps each value to the
-    owner's words.
-    """
+    """Replace the owner's words by the job's values, which are the keys of `words`."""
     value_by_word = {folded(word): value for value, word in word_pairs(words)}
     return cells.as_texts.with_texts(lambda text: value_by_word.get(folded(text), text))

@@ -68,7 +68,6 @@ class QualifierDoubt:
         return NO_FACTOR if len(scales) == 2 and scales <= TEMPERATURES else ""
 
     def question(self) -> Message:
-        """Return the finding with the ways to answer."""
         change: FlagAnswer | str
         if self.obstacle:
             change = self.obstacle
@@ -186,7 +185,6 @@ def _rows_with_numbers(cells: Cells) -> Mask:
 def _unit_doubts(
     cells: Mapping[str, Cells], used: Mapping[str, Column], own: OwnTable
 ) -> Iterator[QualifierDoubt]:
-    """Yield a doubt for each unit that differs from its column's expected unit."""
     for heading, measurements, units in unit_columns(cells):
         qualified = tuple(
             name for name in measurements if name in used and used[name].kind == "number"

@@ -90,7 +90,6 @@ def by_columns(
 
 
 def does_not_fit(source: str, problems: Sequence[Problem], own: OwnTable) -> LearnerError:
-    """The error that says why a table cannot be used."""
     messages = [problem.with_column() for problem in problems[:SHOWN_PROBLEMS]]
     if len(problems) > SHOWN_PROBLEMS:
         messages.append(Message(f"and {len(problems) - SHOWN_PROBLEMS} more"))

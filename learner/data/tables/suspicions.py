@@ -190,9 +190,7 @@ def likely_count(numbers: Numbers, column: Column) -> str:
 
 
 def are_far(days: float, column: Column, spreads: float = UNUSUAL) -> bool:
-    """Return whether dates with the median `days` are far from the job's dates: by more than ten
-    years, and by more than `spreads` spreads.
-    """
+    """Whether dates with the median `days` are far from the job's dates."""
     return abs(days - column.typical) > max(NEAR_DAYS, spreads * column.spread)
 
 

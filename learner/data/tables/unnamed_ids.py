@@ -84,7 +84,6 @@ def unnamed_ids(table: Table, names: Iterable[str], known: Iterable[str] = ()) -
     """Return which of these columns seem to be ids, the likeliest first.
 
     `known` are the columns that are ids already."""
-    # 1. Select the columns that could be ids, by their headings and the sizes of their groups.
     candidates = {}
     for name in names:
         if not _names_something_else(name) and _forms_small_groups(table.columns[name]):
@@ -92,7 +91,6 @@ def unnamed_ids(table: Table, names: Iterable[str], known: Iterable[str] = ()) -
     if not candidates:
         return []
 
-    # 2. Test each candidate against the other columns.
     known = list(known)
     comparison = _Comparison(table, skipped=known)
     every_row = numpy.arange(len(table))
@@ -102,8 +100,8 @@ def unnamed_ids(table: Table, names: Iterable[str], known: Iterable[str] = ()) -
         key=lambda suspect: (not suspect.is_plain, -suspect.column.ids),
     )
 
-    # 3. Remove false ids. A column that is constant within a real id, such as a patient's income,
-    # agrees with the same columns as that id. So judge such a column again, on one row of each id.
+    # A column that is constant within a real id, such as a patient's income, agrees with the same
+    # columns as that id. So judge such a column again, on one row of each id.
     accepted: list[UnnamedId] = []
     accepted_ranks = [_ranks(table.columns[name]) for name in known]
     for suspect in likeliest_first:
