@@ -67,8 +67,8 @@ def read_and_split(
                 " package.module:factory",
             ),
         )
-    # Step 1: read. `by_record` says that the split goes by the records' hashes or groups, and not
-    # by their positions. Built-in data never change, so they need no stored split.
+    # `by_record` says that the split goes by the records' hashes or groups, and not by their
+    # positions. Built-in data never change, so they need no stored split.
     preparation = data.preparation or UNNAMED
     has_groups = bool(data.groups or group_column(data.columns))
     by_record = (preparation >= BY_RECORD or has_groups) and source not in BUILT_IN
@@ -76,7 +76,6 @@ def read_and_split(
     # Hashing the records takes time, so do it only if the split needs the hashes.
     identify = by_record or past is not None
     raw = sources.read(source, data, data_dir, seed, own, identify=identify, encoding=encoding)
-    # Step 2: check the samples, and convert them to tensors or readers.
     # From AS_SEEN on, images that seem to `have_pixels` up to 255 are scaled to [0, 1]. In a
     # private job, no single image may decide that for all others.
     if is_private and preparation >= AS_SEEN:
@@ -87,7 +86,6 @@ def read_and_split(
     sample_sets = [prepare(raw.x, raw.y, source)]
     if raw.x_test is not None and raw.y_test is not None:
         sample_sets.append(prepare(raw.x_test, raw.y_test, f"{source} (test samples)"))
-    # Step 3: split.
     records, notes = _records(raw, sample_sets, source, preparation, identify=identify)
     wanted = _wanted(raw, sample_sets, data, seed, by_record=by_record)
     is_own = past is not None and not past.is_shared
@@ -95,7 +93,6 @@ def read_and_split(
     dataset = _dataset(
         sample_sets, result.history.sides, source, data, data.classes or raw.names, seed
     )
-    # Step 4: describe the result.
     # Peers of earlier releases know no groups, and all peers must divide a shared data set in the
     # same way. So groups count only in a split by record, or in a peer's own data.
     keeps_groups = by_record or is_own
@@ -160,7 +157,6 @@ def _wanted(
     *,
     by_record: bool,
 ) -> Wanted:
-    """Describe the split that the job and the source ask for."""
     strata = torch.cat([data.task.strata(y) for _, y in sample_sets]).numpy()
     x, y = sample_sets[0]
     # A source with its own fraction, such as the digits, holds out the same samples in every job.

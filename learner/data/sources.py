@@ -115,8 +115,7 @@ def read(
     """
     kind, _, path = source.partition(":")
     preparation = data.preparation or UNNAMED
-    # OWN is a placeholder for the file that each owner names. If it arrives here, this owner has
-    # named none.
+    # OWN is a placeholder for the file that each owner names, so this owner has named none.
     if source == OWN:
         raise LearnerError("data", NO_DATA, reasons.NO_DATA)
     # The kind "csv" stands for tables of every format.
@@ -140,13 +139,11 @@ def read(
 
 
 def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None) -> Raw:
-    """Read pictures from a folder that has a subfolder for each class."""
     look = folders.Look.of(data)
     # The owner's folders may have other names than the job's classes.
     renamed = own.classes_by_folder(data.classes)
     folder = folders.read(path, data.classes, look, decode=encoding is None, renamed=renamed)
     files = [file for file_set in folder.files for file in file_set.paths]
-    # Refuse segmentation masks among the pictures, and a brightness that is far from the job's.
     if look.preparation >= WHOLE and (
         why := masks.in_folder(path, files, [*data.classes, *renamed])
     ):
@@ -375,7 +372,6 @@ def _datasets(
     *,
     identify: bool,
 ) -> Raw:
-    """Wrap each Dataset that the owner's function has returned in a reader."""
     readers = [FromDataset(dataset, reference, seed, preparation) for dataset in datasets]
     # This becomes [x, y] or [x, y, x_test, y_test], the first fields of `Raw`.
     x_and_y: list[Any] = []

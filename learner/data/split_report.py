@@ -97,7 +97,6 @@ class SplitReport:
         return float(numpy.abs(shares - whole / max(whole.sum(), 1)).sum(1).mean() / 2)
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the report for JSON."""
         return {
             "title": self.title,
             "class_names": list(self.class_names),

@@ -100,7 +100,6 @@ class Contents:
 
     @property
     def paths(self) -> list[Path]:
-        """All images."""
         return [file for *_, files in self for file in files]
 
     def refusal(self, message: Message | str) -> LearnerError:
@@ -138,7 +137,6 @@ class Look:
 
     @classmethod
     def of(cls, data: Data) -> Look:
-        """Take the settings from a job."""
         version = data.preparation or UNNAMED
         return cls(
             data.image_size, data.image_white, data.image_colours, version, data.image_window

@@ -137,8 +137,6 @@ def _by_ending(folder: Path, preparation: int) -> list[Path]:
 
 def _why_unused(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message:
     """Return why a file is not used, or NO_MESSAGE. Adds the ids of a DICOM file to `ids`."""
-    # A file without a picture's ending is left out if its ending is known as something else.
-    # Otherwise it is a picture if its first bytes show a picture format.
     has_picture_ending = file.suffix.lower() in formats.SUFFIXES
     try:
         file_format = formats.format_of(file)
@@ -173,7 +171,6 @@ def _refusal(file: Path, white: float, file_format: str = "") -> Message:
 
 
 def _why_unused_by_old_version(file: Path, advice: str) -> Message:
-    """Why versions 1 and 2 do not use a file."""
     suffix = file.suffix.lower()
     if (reason := reasons.by_suffix(file)) != reasons.UNKNOWN:
         return reason
@@ -219,7 +216,7 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
     first_found_in: dict[str, int] = {}
     while waiting or links:
         entry = waiting.pop() if waiting else _followed(links.popleft(), top)
-        # 1. Report a file or folder that was found before, on another path.
+        # A file or folder that was found before, on another path, is only reported.
         if entry.folder_index is not None and not entry.is_hidden and not entry.problem:
             if (first := first_found_in.get(entry.real)) is not None:
                 duplicate_reason = (
@@ -230,7 +227,6 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
                 )
                 continue
             first_found_in[entry.real] = entry.folder_index
-        # 2. Yield a file, or list a folder.
         if entry.what == FILE or entry.problem:
             yield entry
             continue
@@ -244,7 +240,6 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
             why = _why_unlistable(entry, error)
             yield _Entry(entry.path, entry.real, entry.folder_index, FOLDER, problem=why)
             continue
-        # 3. Queue the folder's links, except hidden ones and those that lead to unneeded folders.
         for child in children:
             if child.what != LINK:
                 continue

@@ -105,7 +105,6 @@ class Mapped:
         self.shape: tuple[int, ...] = (len(array), *first.shape[1:])
 
     def prepared_by(self, preparation: int) -> Mapped:
-        """The same array with this version of the preparation."""
         return Mapped(self._array, self._source, preparation)
 
     def read_unchanged(self, chosen: Tensor) -> Tensor:

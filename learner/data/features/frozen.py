@@ -67,7 +67,7 @@ class Kind:
     count: int
     stamp: Callable[[int], bytes]
     key: Callable[[int], bytes]
-    batches: Callable[[list[int]], Iterator[list[int]]]  # Splits indices into batches.
+    batches: Callable[[list[int]], Iterator[list[int]]]
     # Encodes a batch, and returns the values by index. Damaged records get none.
     values: Callable[[Encoder, list[int]], dict[int, bytes]]
 
@@ -186,7 +186,7 @@ class Frozen:
 
     def _rows(self, kind: Kind, costs: Any = None) -> tuple[Rows, Any]:
         """Return the features of all records, and their pixel hashes, uint64 [n]. `costs`,
-        int64 [n], estimates the work for each record; by default all are equal."""
+        int64 [n], estimates each record's work, for the seconds left; by default all are equal."""
         with contextlib.suppress(OSError):  # if the folder is not writable, the store reports why
             feature_folders.keep(self._folder)  # creates it, and marks it as used
         rows = Rows(kind.count, self.width, self._folder)
@@ -241,7 +241,7 @@ class Frozen:
                 new.append(index)
             else:
                 put(index, value)
-        # Second pass: the other records, in batches. The costs serve to estimate the seconds left.
+        # Second pass: the other records, in batches.
         done = kind.count - len(new)
         cost_left = int(costs[new].sum())
         cost_done = 0

@@ -72,7 +72,6 @@ class Store:
         self.problem = ""
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a key, or None if it is not stored."""
         if key in self._unwritten_values:
             return self._unwritten_values[key]
         for checksum, value in self._query("SELECT checksum, value FROM features WHERE key=?", key):
@@ -104,7 +103,6 @@ class Store:
             self._unwritten_values[key] = new
 
     def write_if_due(self) -> None:
-        """Write if WRITE_EVERY_S have passed, or MAX_WAITING records wait."""
         is_due = time.monotonic() - self._written_at > WRITE_EVERY_S
         if is_due or len(self._unwritten_uses) >= MAX_WAITING:
             self.write()

@@ -48,13 +48,11 @@ def mixed(values: Any, salt: int = 0) -> Digests:
 
 
 def of_bytes(items: Iterable[bytes]) -> Digests:
-    """Return a digest of each byte string."""
     joined = b"".join(hashlib.blake2b(item, digest_size=8).digest() for item in items)
     return numpy.frombuffer(joined, "<u8").astype(numpy.uint64)
 
 
 def of_texts(texts: Iterable[str]) -> Digests:
-    """Return a digest of each text."""
     return of_bytes(text.encode(errors="replace") for text in texts)
 
 
@@ -124,7 +122,6 @@ def joined(first: Digests, second: Digests) -> Digests:
 
 
 def halves(digests: Digests) -> tuple[Digests, Digests]:
-    """Split digests into their high and low halves."""
     return digests >> HALF, digests & LOW_HALF
 
 
@@ -173,7 +170,6 @@ def different(digests: Any) -> Any:
 
 
 def are_different(digests: Digests) -> bool:
-    """Return whether all digests are distinct."""
     ordered = numpy.sort(digests)
     return not (ordered[1:] == ordered[:-1]).any()
 

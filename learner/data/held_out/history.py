@@ -55,7 +55,7 @@ class History:
 
     # One entry for each record. `groups` and `names` are empty if the source has none.
     sides: Sides
-    keys: Digests  # hashes of the inputs
+    keys: Digests
     groups: Digests = field(default_factory=_no_digests)  # hashes of the persons' ids
     names: Digests = field(default_factory=_no_digests)  # hashes of the files' names
     # The records and groups that the run has trained on, but that are not in training now.

@@ -36,7 +36,7 @@ MAX_SHARING = 5
 class Records:
     """The hashes of n records, [n] each."""
 
-    keys: Digests  # of the inputs
+    keys: Digests
     targets: Digests | None = None  # of the values to predict
     groups: Digests | None = None  # of the persons' ids
     grouped_by: str = ""  # the column or setting that gives these ids

@@ -102,8 +102,8 @@ class Split:
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     """Split the records. `past` is what the run has stored, or None outside a run. Raises
     LearnerError (data) if nothing can be held out."""
-    # 1. Prepare the records. Equal records normally form one unit. But if different people often
-    # have equal inputs, `counted` gives them different keys. A run keeps its first choice.
+    # Equal records normally form one unit. But if different people often have equal inputs,
+    # `counted` gives them different keys. A run keeps its first choice.
     stored = (past.history or past.summary) if past is not None else None
     is_counted = stored.is_counted if stored is not None else records.are_equal_by_chance()
     if is_counted:
@@ -115,7 +115,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
         fixed_held_out = _draw_held_out(units, wanted)
     reading = _hash_of_reading(records, fixed_held_out, wanted.fraction)
 
-    # 2. Find out what the run has trained on.
+    # `before` says what the run has trained on.
     before = (
         None if past is None else _history_before(past, records, wanted, fixed_held_out, reading)
     )
@@ -124,7 +124,6 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     else:
         doubt = LOST if past is not None and past.is_lost else ""
 
-    # 3. Choose the sides.
     is_from_earlier_run = past is not None and past.is_inherited
     if before is not None and before.reading == reading and not is_from_earlier_run:
         # Nothing has changed since this very run stored its history.
@@ -155,7 +154,6 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
         sides = units.for_records(held_units).astype(numpy.uint8)
         doubt = new_doubt or doubt
 
-    # 4. Build the new history, and the messages for the owner.
     now = replace(
         _next_history(records, sides, before),
         share=wanted.fraction,
@@ -367,7 +365,6 @@ def _without(some: Digests, others: Digests) -> Digests:
 
 
 def _describe_change(before: History, now: History) -> str:
-    """Describe for the owner how the data or their split have changed."""
     new = int((~among(now.keys, before.keys)).sum())
     gone = int((~among(before.keys, now.keys)).sum())
     # A corrected record shows as one hash that is gone and one that is new.
@@ -385,7 +382,6 @@ def _describe_change(before: History, now: History) -> str:
 
 
 def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
-    """Return the warnings for the owner about a split."""
     held = now.sides == HELD_OUT
     notes = []
     if now.doubt:  # the run stores only the terminal's wording
