@@ -55,7 +55,7 @@ class Copies:
         # This peer's public copy; None if the next message must be sent whole. A `Copy` has the
         # values, and the places of its last changes.
         self._own = None if start is None else Copy(start.clone(), NO_PLACES)
-        self._last_changes = torch.empty(0)  # the last changes, int32 [words]
+        self._last_changes = torch.empty(0)  # int32 [words]
         self._last_round = 0  # the round of those changes
         # For each neighbour, the last round whose changes its copy includes, and that copy.
         self._theirs: dict[str, tuple[int, Copy]] = {}

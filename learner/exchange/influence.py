@@ -75,7 +75,6 @@ class Losses:
         return all(a is b if a is None or b is None else a.equal(b) for a, b in pairs)
 
     def mean(self) -> Losses:
-        """Return only the mean loss, without the records."""
         return Losses(self.values.mean()[None])
 
 
@@ -252,9 +251,7 @@ def _gains(without: Tensor, with_it: Tensor, task: Task | None) -> Tensor:
 
 
 def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
-    """Decide between HELPS, UNSURE, OTHER_CLASSES and HARMS. `tail` is the probability with which a
-    verdict against the neighbour may be wrong.
-    """
+    """`tail` is the probability with which a verdict against the neighbour may be wrong."""
     has_only_mean_losses = records.groups is None
     min_gain = MIN_OF_MEAN_LOSS if has_only_mean_losses else 0.0
     if mean.value > min_gain + mean.bound(TAIL):
@@ -265,7 +262,6 @@ def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
 
 
 def _is_better_by_class(gains: Tensor, records: Losses) -> Iterator[bool]:
-    """Yield for each class whether the neighbour's model improves it."""
     task = records.task
     y = records.y
     groups = records.groups

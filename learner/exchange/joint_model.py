@@ -78,7 +78,6 @@ class JointModel:
 
     @cached_property
     def code(self) -> MessageCode:
-        """Encodes and decodes the messages."""
         return MessageCode(self.arithmetic)
 
     def on_model_replaced(self) -> None:
@@ -208,7 +207,7 @@ class JointModel:
         return self.arithmetic.blocks.array(self._algorithm.memory[START])
 
     def remainder(self) -> Floats:
-        """Return what compression has left out of this peer's earlier messages, [w]."""
+        """Return the remainder of this peer's earlier messages, [w]."""
         memory = self._algorithm.memory
         if REMAINDER in memory:
             return self.arithmetic.blocks.array(memory[REMAINDER])

@@ -54,11 +54,9 @@ class NeighbourCopies:
 
     @property
     def names(self) -> dict[str, str]:
-        """The name of each sender's copy."""
         return {sender: copy.name for sender, copy in self._copies.items()}
 
     def clear(self) -> None:
-        """Free the copies."""
         self._copies = {}
 
     def encode(self, message: Vector, command: Encode) -> bytes | None:
@@ -131,7 +129,6 @@ class NeighbourCopies:
         return _Copy(copy.weights, name)
 
     def _copy_of(self, read: Read) -> Floats:
-        """Collect the blocks that `read` returns in a new array."""
         weights = numpy.empty(self._count, numpy.float32)
         self._joint.arithmetic.blocks.map(
             lambda block: numpy.copyto(weights[block.part], read(block))

@@ -138,7 +138,7 @@ class GossipExchange:
         self._algorithm.restore(state)
 
     def may_start_from(self, state: State) -> bool:
-        """Return True: gossip may continue from any model."""
+        """Gossip may continue from any model."""
         return True
 
     def begin_round(self, command: RunLocal) -> Callable[[], None]:

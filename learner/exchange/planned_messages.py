@@ -193,7 +193,6 @@ class MessageCode:
         return Message(weights, exact, tracker, bounds, changes.is_from_split)
 
     def _exact_of(self, message: Vector) -> Floats:
-        """Return a copy of a message's buffers and scalars."""
         is_empty = self._exact.start == self._exact.stop
         return ZEROS[:0] if is_empty else message[self._exact].numpy().copy()
 

@@ -56,7 +56,6 @@ class Analysis:
 
     @property
     def predicted(self) -> list[str]:
-        """The predicted columns, sorted by name."""
         return sorted(name for name, column in self.columns.items() if column.predict)
 
     @property
@@ -96,7 +95,6 @@ class Analysis:
 
     @property
     def inputs(self) -> list[str]:
-        """The input columns whose kind is in KINDS."""
         return sorted(
             n for n, column in self.columns.items() if column.kind in KINDS and not column.predict
         )

@@ -123,7 +123,6 @@ def check_wire(job: Job, source: str) -> list[Problem]:
 
 
 def check_fragments(job: Job, source: str) -> list[Problem]:
-    """Report the settings that conflict with `gossip.fragments`."""
     if job.gossip.fragments == 1:
         return []
     or_unfragmented = "or set gossip.fragments = 1"
@@ -151,7 +150,6 @@ def check_fragments(job: Job, source: str) -> list[Problem]:
 
 
 def check_personal(job: Job, source: str) -> list[Problem]:
-    """Report the settings that conflict with personal layers (`model.personal`)."""
     if not job.model.personal:
         return []
     conflicts = []
@@ -259,7 +257,6 @@ def _is_gradient_tracking(traits: Traits) -> bool:
 
 
 def _private_algorithms() -> str:
-    """List the built-in algorithms that can train with differential privacy."""
     unfit = ("consensus", SCAFFOLD)
     fits = (
         name for name, t in TRAITS.items() if not _is_gradient_tracking(t) and name not in unfit
@@ -312,7 +309,6 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
 
 
 def _unused_privacy_settings(job: Job, source: str) -> list[Problem]:
-    """Report the keys of [privacy] that a job sets although it is not private."""
     default = type(job.privacy)()
     message = "has no effect: this job has no privacy"
     hint = 'set privacy.mechanism = "records", or leave it out'

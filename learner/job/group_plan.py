@@ -112,7 +112,6 @@ class Decision:
 
 
 def group_digest(members: Collection[str]) -> int:
-    """Return a checksum that identifies a set of members."""
     return zlib.crc32(" ".join(sorted(members)).encode())
 
 

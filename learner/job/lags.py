@@ -55,7 +55,6 @@ def scaled(weights: Mapping[str, float], total: float) -> dict[str, float]:
 
 
 def capped(weights: Mapping[str, float], max_total: float) -> dict[str, float]:
-    """Scale weights down if their sum is above `max_total`."""
     return scaled(weights, min(max_total, math.fsum(weights.values())))
 
 
@@ -86,7 +85,6 @@ class Lags:
         self._previous.clear()
 
     def on_steps(self, number: int) -> None:
-        """Note that round `number` has taken steps."""
         self._stepped = [number] * len(self._stepped)
 
     def own(self, number: int) -> int:

@@ -68,7 +68,6 @@ def may_have_plan(job: Job) -> bool:
 
 
 def has_default_graph(job: Job) -> bool:
-    """Whether the settings of the graph have their default values."""
     default = Gossip()
     keys = ("topology", "degree", "mixing")
     return all(getattr(job.gossip, key) == getattr(default, key) for key in keys)

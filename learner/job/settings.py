@@ -400,7 +400,6 @@ class Job:
 
     @property
     def traits(self) -> Traits:
-        """The traits of the job's algorithm."""
         return traits_of(self.algorithm.name, self.algorithm.traits)
 
     @property

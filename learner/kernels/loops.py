@@ -181,7 +181,6 @@ def pack(levels: Levels) -> tuple[Bytes, Levels]:
 
 @kernel
 def has_zeroed(escaped: Levels) -> bool:
-    """Whether a level is ZEROED."""
     is_found = False
     for i in range(len(escaped)):
         is_found |= escaped[i] == ZEROED
@@ -258,7 +257,7 @@ def _change(weight: Any, remainder: Any, reference: Any) -> Any:
 
 @kernel
 def reference_of(start: Floats, momentum: Halves, beta: float) -> Floats:
-    """Return the reference: `start` plus the lookahead."""
+    """Return `start` plus the lookahead."""
     reference = numpy.empty(len(start), float32)
     for i in range(len(start)):
         reference[i] = _reference(start[i], momentum[i], beta)
