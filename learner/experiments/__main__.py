@@ -49,7 +49,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def parser() -> argparse.ArgumentParser:
-    """The command line parser."""
     top = argparse.ArgumentParser(prog="gossipd lab", description=__doc__)
     commands = top.add_subparsers(required=True, metavar="COMMAND")
 
@@ -109,7 +108,6 @@ def _add_run(add: Any) -> None:
 
 
 def _add_store_commands(add: Any) -> None:
-    """The commands for stored results."""
     shown = add("list", "list all stored runs", "stored_runs:list_runs", "list")
     show = add("show", "show a run: settings, figures and measures", "stored_runs:show", "show 12")
     show.add_argument("runs", **RUNS)
@@ -123,7 +121,6 @@ def _add_store_commands(add: Any) -> None:
 
 
 def _add_drawing_commands(add: Any) -> None:
-    """The commands that draw stored results."""
     landscape = add(
         "landscape", "draw the loss around the models of a run", "stored_runs:landscape",
         "landscape 12 models --png plane.png", "landscape 12 paths --on peer:3 --png paths.pdf",
@@ -152,7 +149,6 @@ def _add_drawing_commands(add: Any) -> None:
 
 
 def _add_store_option(*commands: argparse.ArgumentParser) -> None:
-    """Give each command the option `--out`, which names the results store."""
     for command in commands:
         command.add_argument("--out", type=Path, default=STORE, help=f"folder; default: {STORE}")
 

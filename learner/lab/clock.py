@@ -105,7 +105,6 @@ class Asynchronous:
 
     @property
     def measured(self) -> list[int]:
-        """The peers whose models are measured: all."""
         return self.present
 
     @property

@@ -198,7 +198,6 @@ class Faults:
         return missing
 
     def _draw_mask(self, chance: float, count: int) -> torch.Tensor:
-        """Draw `count` independent events with this probability, as a mask."""
         return torch.rand(count, generator=self._random) < chance
 
 

@@ -286,8 +286,8 @@ class Line:
     the runs that did not diverge.
     """
 
-    point: dict[str, Any]  # the value of each key of the grid
-    kind: str  # one of KINDS
+    point: dict[str, Any]
+    kind: str
     accuracy: float  # the mean over all runs; a run that diverged counts as 0
     spread: float | None  # the sample standard deviation of the accuracy; None with one seed
     worst: float  # the accuracy of the least accurate peer in any run that did not diverge

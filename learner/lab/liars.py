@@ -45,7 +45,6 @@ class Liars:
 
     @property
     def active(self) -> bool:
-        """Whether there are any attackers."""
         return self.attack != HONEST and bool(self.each or self.peers)
 
     @property

@@ -232,7 +232,6 @@ class Lockstep:
             self._matrix_number = number
             messages = self.shared
             sent = self._as_sent(messages)
-            # As in a round, each peer adds back what the compression has removed.
             mixed = self._mixed(sent) + (messages - sent)
             for batch, rows in zip(self.peer_batches, self._by_batch(mixed), strict=True):
                 batch.trainer.put(rows, batch.shared_ranges)
@@ -460,7 +459,6 @@ class Lockstep:
         return torch.cat(new_rows).to(messages.dtype)
 
     def _take_losses(self) -> None:
-        """Store each peer's training loss of this round in `losses`."""
         start = 0
         for batch in self.peer_batches:
             progress = batch.take_progress()

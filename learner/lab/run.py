@@ -198,7 +198,6 @@ def run(
 
 @contextmanager
 def torch_threads(count: int) -> Iterator[None]:
-    """Let torch use `count` threads inside the block."""
     before = torch.get_num_threads()
     torch.set_num_threads(count)
     try:
@@ -240,7 +239,6 @@ def _train(
     on_round: Callable[[int], None],
     is_over: Callable[[], bool],
 ) -> None:
-    """Do the rounds, and add their measurements and snapshots to `outcome`."""
     evaluate_every = outcome.job.training.evaluate_every or 1
     rounds = outcome.job.training.rounds
     # For example, 4 snapshots of 10 rounds are in the rounds 3, 5, 8 and 10.
@@ -357,7 +355,6 @@ def build(
 
 
 def check_kind(kind: str) -> None:
-    """Raise LearnerError (job) unless `kind` is one of KINDS."""
     if kind not in KINDS:
         raise LearnerError("job", f"{kind!r} is not a kind of run; known: {', '.join(KINDS)}")
 

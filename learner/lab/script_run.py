@@ -284,7 +284,6 @@ def _have_ended(owners: Owners, peers: Lockstep | Federated) -> bool:
 
 
 def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federated) -> None:
-    """Write the measured steps, bytes, metrics and notes into `outcome`."""
     trainers = owners.trainers
     outcome.steps = [trainer.steps for trainer in trainers]
     step_times_s = [trainer.step_times_s or [0.0] for trainer in trainers]

@@ -199,7 +199,6 @@ class MaskedSums(Lockstep):
                 self._rounds_done[peer] = round
 
     def _why_stuck(self) -> str:
-        """Explain to the user why no sum group can ever form."""
         needed = self._job.peers_needed
         present = self.present
         stuck = f"the peers would wait for ever in round {self.round}"

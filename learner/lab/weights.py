@@ -270,7 +270,6 @@ class Weights:
         return sorted(self._numbers[name] for name in self._topology.links(self._names[peer]))
 
     def _build_matrix(self, step: int) -> Round:
-        """Build the matrix for one step of the period."""
         # Each peer's senders, with the weight that the graph prescribes for each, or None.
         graph_rows = [
             {self._numbers[other]: w for other, w in self._topology.row(name, step).items()}

@@ -96,7 +96,6 @@ def revealed(job: Job) -> list[str]:
 
 
 def revealed_by_statistics(job: Job) -> list[str]:
-    """Say what the totals of the job's statistics show to the other sites."""
     if not job.has_statistics:
         return []
     asked = job.statistics
@@ -133,7 +132,6 @@ def revealed_by_statistics(job: Job) -> list[str]:
 
 
 def revealed_by_evaluation(job: Job) -> list[str]:
-    """Say what the totals of the model's evaluation show to the other sites."""
     if job.study.evaluation == "none":
         return []
     is_held_out = job.study.evaluation == "held-out"  # otherwise cross-validation

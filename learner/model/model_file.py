@@ -77,7 +77,7 @@ class Found:
     """The model that was read from a file."""
 
     vector: Tensor  # float32 [d]
-    kept: dict[str, Tensor]  # the kept buffers, by name
+    kept: dict[str, Tensor]
     # The number of rounds that have trained it. It is 1 if the file does not say, because an
     # imported model never counts as untrained.
     trained: int

@@ -182,7 +182,6 @@ def _run_all(
 
 
 def measure_run(run: StoredRun, shot: Snapshot, threads: int) -> dict[str, list[float]]:
-    """Compute the measures of all peers of a run, from their models in one round."""
     with torch_threads(threads):
         return measure_clients(Evaluator(run.job, run.spec.data_dir), shot)
 
@@ -246,7 +245,6 @@ class Bar:
             self._bar.close()
 
     def update(self) -> None:
-        """Count one more unit as done."""
         if self._bar is not None:
             self._bar.update()
 

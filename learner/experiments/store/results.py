@@ -277,7 +277,7 @@ class Results:
         }
         path = self._models(key)
         path.parent.mkdir(exist_ok=True)
-        # Write a temporary file and rename it, so that no reader finds half a file.
+        # No reader may find half a file.
         with whole_path(path, sync="nothing") as unfinished:
             safetensors.torch.save_file({n: t.contiguous() for n, t in tensors.items()}, unfinished)
 
@@ -352,13 +352,13 @@ class Results:
         return {row["name"]: (row["surface"], json.loads(row["about"])) for row in rows}
 
     def add_points(self, surface: int, points: Mapping[Point, tuple[float, float]]) -> None:
-        """Store losses and accuracies at points of a surface."""
+        """Store (loss, accuracy) by point."""
         rows = [(surface, *at, *values) for at, values in points.items()]
         with closing(self._open()) as database, database:
             database.executemany("INSERT OR REPLACE INTO points VALUES (?, ?, ?, ?, ?)", rows)
 
     def points(self, surface: int) -> dict[Point, tuple[float, float]]:
-        """Return the stored losses and accuracies of a surface, by point."""
+        """Return (loss, accuracy) by point."""
         query = "SELECT i, j, loss, accuracy FROM points WHERE surface = ?"
         with closing(self._open()) as database:
             rows = database.execute(query, (surface,)).fetchall()
@@ -377,7 +377,7 @@ class Results:
 
 
 def _number(stored: float | None) -> float:
-    """Return a number from the database. SQLite stores NaN as NULL."""
+    """SQLite stores NaN as NULL."""
     return math.nan if stored is None else stored
 
 
@@ -388,7 +388,6 @@ def _insert(database: sqlite3.Connection, table: str, values: dict[str, Any]) ->
 
 
 def _figures(database: sqlite3.Connection, run: int) -> list[Figures]:
-    """Load the metrics of each of a run's rounds."""
     figures = []
     rounds = database.execute("SELECT * FROM rounds WHERE run = ? ORDER BY round", (run,))
     for row in rounds.fetchall():

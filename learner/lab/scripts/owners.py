@@ -77,7 +77,6 @@ class Proposal:
 
     @classmethod
     def read(cls, folder: Path) -> Proposal:
-        """Read the proposal that a script has written into its owner's folder."""
         return cls(**json.loads((folder / PROPOSAL).read_bytes()))
 
 

@@ -192,11 +192,9 @@ class OwnerProcess:
                 processes.kill(self._pid)
 
     def output(self) -> list[str]:
-        """Return all lines that the script has printed."""
         with contextlib.suppress(OSError):
             return self._log.read_text("utf-8", errors="replace").splitlines()
         return []
 
     def last_output(self) -> str:
-        """Return the last lines that the script has printed."""
         return "\n".join(self.output()[-SHOWN_LINES:])[-SHOWN_BYTES:]

@@ -64,7 +64,6 @@ class Script:
 
     @property
     def path(self) -> Path:
-        """The path of the script or folder."""
         return Path(self.directory, self.file)
 
     @property
