@@ -92,10 +92,8 @@ class Item:
 
 
 def distrust(db: sqlite3.Connection, stale_parts: Collection[str]) -> dict[str, str]:
-    """Drop what may have changed in the stale tables and FILES, or let it wait for the owner.
-
-    Returns a sentence for the owner by the name of each item. The caller commits. Raises
-    sqlite3.Error."""
+    """Apply the ITEMS that have a stale part, and return their sentences by name. The caller
+    commits. Raises sqlite3.Error."""
     items = [item for item in ITEMS if any(part in stale_parts for part in item.parts)]
     sentences = {item.name: item.distrust(db) for item in items}
     return {name: sentence for name, sentence in sentences.items() if sentence}

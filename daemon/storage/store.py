@@ -10,8 +10,7 @@ each row. So `[()]` executes a statement without parameters once.
 
 Rules kept here:
 - calls block on the disk, so the event loop uses `in_thread`;
-- the metrics of the oldest rounds are deleted, so that the database and its write-ahead log stay
-  below MAX_BYTES. Nothing is deleted because of its age, because the clock may be wrong.
+- the size is limited by MAX_BYTES. Nothing is deleted for its age, because the clock may be wrong.
 """
 
 from __future__ import annotations
@@ -186,7 +185,6 @@ class Store:
         return await trio.to_thread.run_sync(call, *args, limiter=self._limiter)
 
     def close(self) -> None:
-        """Close the database."""
         self._db.close()
 
     @property
@@ -195,11 +193,9 @@ class Store:
         return int(self._db.read("PRAGMA user_version")[0][0])
 
     def set_version(self, version: int) -> None:
-        """Set the version of the data directory."""
         self._db.execute(f"PRAGMA user_version = {version:d}")
 
     def get(self, key: str, default: str = "") -> str:
-        """The value of a key."""
         rows = self._db.read("SELECT value FROM meta WHERE key = ?", (key,))
         return str(rows[0][0]) if rows else default
 
@@ -220,7 +216,6 @@ class Store:
         return [row[0] for row in rows]
 
     def delete(self, key: str) -> None:
-        """Delete a key and its value."""
         self._db.write(("DELETE FROM meta WHERE key = ?", [(key,)]))
 
     def notices(self, job: str = "") -> list[str]:
@@ -440,7 +435,6 @@ class Store:
         self._db.write((f"{insert} {add}", [dataclasses.astuple(taken)]), durable=True)
 
     def private_steps(self) -> list[PrivateSteps]:
-        """All steps that were counted."""
         return [
             PrivateSteps(*row)
             for row in self._db.read("SELECT * FROM private_steps ORDER BY rowid")

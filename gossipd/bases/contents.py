@@ -1,4 +1,4 @@
-"""Checks the files of a base, and decides whether gossipd may run it. It needs no torch.
+"""Checks the files of a base, and decides whether gossipd may run it.
 
 The base's JSON settings come from the leader, and timm and transformers obey them. So all settings
 that would make these libraries import, download or unpickle something are refused here. The check

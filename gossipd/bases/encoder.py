@@ -113,9 +113,7 @@ class Encoder:
             ) from error
 
     def prepared_by(self, preparation: int) -> Encoder:
-        """Return a copy that prepares records by the given version of the preparation. It shares
-        the body with this encoder.
-        """
+        """Return a copy for this version of the preparation. It shares the body."""
         other = copy.copy(self)
         other.is_whole = preparation >= WHOLE
         return other

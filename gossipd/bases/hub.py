@@ -115,9 +115,9 @@ def download(name: str, revision: str, file: str, *, say: Tell = None) -> Path:
 
 
 def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
-    """Call `ask` about the model `name`, and repeat that after a pause while the hub is busy."""
-    waits_s = [*WAITS_S]  # the pauses that are not used yet
-    left_s = PATIENCE_S  # the time that remains for pauses
+    """Call `ask` about the model `name`, and repeat that while the hub is busy."""
+    waits_s = [*WAITS_S]
+    left_s = PATIENCE_S
     while True:
         try:
             return ask()
@@ -132,7 +132,6 @@ def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
             if not busy:
                 raise _translated(error, name) from error
             finding = f"{address()} is busy (HTTP {busy[0].status_code})"
-            # Give up if no retry is left, or if the next pause would take too long.
             if (
                 not waits_s
                 or (wait_s := max(waits_s.pop(0), _requested_wait_s(busy[0].headers))) > left_s

@@ -68,7 +68,6 @@ class Base:
     - `name`: the name on the hub, or the name of a folder if `revision` is '';
     - `kind`: PICTURES or TEXTS;
     - `library`: "timm" or "transformers";
-    - `files`: the size and hash of each file;
     - `width`: the number of features that the base computes for a record;
     - `licence`: the licence's name, or '' if it is unknown;
     - `revision`: the commit on the hub, or '' for a base from a folder of the job's leader;

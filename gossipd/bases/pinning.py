@@ -130,8 +130,8 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
                 ),
             )
         ) from error
-    # Download the small JSON settings first, without the large vocabularies. The settings may show
-    # that the base cannot be used, which saves downloading its weights.
+    # The small JSON settings come first. They may show that the base cannot be used, which saves
+    # downloading its weights and vocabularies.
     settings_files = [
         file for file in listed.files if FILE_NAME.fullmatch(file) and file.endswith(".json")
     ]

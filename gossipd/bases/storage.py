@@ -237,7 +237,6 @@ def _staging_folder(bases_dir: Path) -> Iterator[Path]:
 
 
 def user_bases_dir() -> Path:
-    """Return the folder for the bases of programs that this user runs without a daemon."""
     return cache_folder() / BASES
 
 

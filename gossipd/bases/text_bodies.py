@@ -172,8 +172,7 @@ def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
             f"its tokenizer has {len(library_tokenizer):,} tokens and its network {known:,}; save"
             " the model's own tokenizer into its folder"
         )
-    # `limit` is the most tokens of one input. It comes from the configs, but must not exceed the
-    # number of the network's position embeddings.
+    # The configs' limit on tokens must not exceed the number of the network's position embeddings.
     sentence_config = settings(folder, "sentence_bert_config.json")
     limit = sentence_config.get("max_seq_length") or library_tokenizer.model_max_length
     if (max_positions := getattr(config, "max_position_embeddings", 0)) > 0:

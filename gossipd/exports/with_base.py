@@ -68,7 +68,6 @@ class ModelWithBase(Model):
         return encoder.prepared_by(self.preparation)
 
     def cut(self, texts: Iterable[str]) -> Cut:
-        """Measure how much of these texts the model cuts off."""
         return self.encoder.cut(texts, length=None if self._is_frozen else tuned.TOKENS)
 
     @property
