@@ -77,8 +77,7 @@ def run_app(
             server_app = folder.load(folder.server_app)
     app = App(client_app, {**partition_config(), **node_config}, run_config)
 
-    # The ServerApp runs as usual. When it starts its strategy's rounds, `ServerRun` calls this
-    # function instead, and gives the outcome back to the ServerApp.
+    # `ServerRun` calls this in place of the strategy's rounds, and gives the ServerApp the outcome.
     def train(strategy: Strategy) -> Outcome:
         with generators.swapped():  # back to the client's
             outcome = _train(app, strategy, protections, generators, corrects=corrects)
@@ -129,7 +128,7 @@ def _train(
         return for_flower(job, rounds=strategy.rounds, weighted=True)
 
     client = _ServedClient(app, strategy, generators)
-    # The configs are empty, because the strategy writes them.
+    # The strategy writes the configs, so `_ServedClient` ignores these.
     calls = Calls(client, config={}, evaluate_config={}, key_remedy=KEY_REMEDY)
     with generators.swapped():
         first = strategy.first()
@@ -173,13 +172,10 @@ class _ServedClient:
         self._evaluates_at_server = _is_first_part() and laboratory_folder() is None
 
     def first(self) -> Named:
-        """Return the ClientApp's initial parameters."""
         return self._app.first()
 
     def fit(self, arrays: Named, config: Config, round: int) -> Result:
-        """Let the strategy write the round's training message, and the ClientApp answer it.
-        `config` is not used, because the strategy writes the config. Raises Refused.
-        """
+        """Let the ClientApp answer the strategy's training message. Raises Refused."""
         with self._as_server():
             request = self._strategy.train_request(self._app, arrays, round)
         if request is None:

@@ -1,7 +1,6 @@
 """Applies `scaffold` to a Flower client whose `fit` builds its own model and optimizer.
 
-The learner sends the correction and the lookahead at the start of each turn. The difficulty is that
-gossipd sees only the client's arrays, not its optimizer.
+The difficulty is that gossipd sees only the client's arrays, not its optimizer.
 
 Theory of operation. torch's global optimizer hook reveals the optimizer that steps during `fit`.
 Each weight of that optimizer is *matched* to one of the exchanged arrays. The array must equal the
@@ -122,7 +121,7 @@ class FitCorrection:
         self._obstacle = ""
         try:
             result = fit()
-            if result.count:  # the number of examples on which the client has trained
+            if result.count:  # of examples
                 self._end_fit(list(result.arrays.values()))
         finally:
             self._is_early_fit = False
@@ -177,7 +176,6 @@ class FitCorrection:
         if self._correction_and_lookahead is None or self._matches is None:
             return None
         places = _slices([array.size for array in start])
-        # A weight without a match gets zeros.
         parts = [
             np.zeros((2, weight.numel()), np.uint16)
             if match is None
@@ -204,14 +202,14 @@ class FitCorrection:
             return NO_OPTIMIZER
         if [array.shape for array in returned] != [array.shape for array in start]:
             return OTHER_RESULT
-        # Step 1: get the mean gradient, in the order of the optimizer's weights.
+        # `gradients` is in the order of the optimizer's weights.
         weight_places = _slices([weight.numel() for weight in fit_optimizer.weights])
         gradients = np.zeros(sum(weight.numel() for weight in fit_optimizer.weights), np.float32)
         if not gradients.size or not fit_optimizer.correction.write_mean(gradients.data):
             return NO_OPTIMIZER
 
-        # Step 2: keep the candidates that still equal their weight after the fit. Several
-        # candidates are harmless only if the weight has no gradient; it then stays unmatched.
+        # Several remaining candidates are harmless only if the weight has no gradient; it then
+        # stays unmatched.
         equal = _equal_arrays(fit_optimizer.weights, fit_optimizer.candidates, returned)
         matches: list[int | None] = []
         for candidates, remaining, place in zip(
@@ -227,7 +225,7 @@ class FitCorrection:
         if not positions or len(set(positions)) < len(positions):
             return AMBIGUOUS
 
-        # Step 3: store the gradient in the order of the arrays. Unmatched arrays get zeros.
+        # `_mean` is in the order of the arrays. Unmatched arrays get zeros.
         self._matches = matches
         self.optimizer_kind = fit_optimizer.correction.optimizer_kind
         array_places = _slices([array.size for array in start])
@@ -250,7 +248,7 @@ def _equal_arrays(
 
 
 def _are_equal(values: Array, array: Array) -> bool:
-    # Compare the first element first. That tells most arrays apart without reading them whole.
+    # The first element tells most arrays apart without reading them whole.
     if values.shape != array.shape or (values.size and values.flat[0] != np.float32(array.flat[0])):
         return False
     return np.array_equal(values, array.astype(np.float32, copy=False))

@@ -157,7 +157,6 @@ class ServerRun:
         return self._train(strategy)
 
     def _start_replacement(self, kind: type[FlowerStrategy]) -> Callable[..., Any]:
-        """Return the replacement for the method `start` of the strategy class `kind`."""
         start = kind.start
 
         def replacement(strategy: Any, *arguments: Any, **options: Any) -> Any:
@@ -190,8 +189,8 @@ class ServerRun:
         return replacement
 
     def _fit(self, server: Any, num_rounds: int, timeout: float | None) -> tuple[History, float]:
-        """Replace `Server.fit`, which runs Flower's older (*legacy*) kind of strategy. Train with
-        gossipd, and return the History and the elapsed seconds.
+        """Replace `Server.fit`, which runs Flower's older (*legacy*) kind of strategy. Returns the
+        History and the elapsed seconds.
         """
         if type(server).fit_round is not Server.fit_round:
             say(f"gossipd runs the rounds, and does not call {type(server).__name__}.fit_round")
@@ -233,7 +232,6 @@ def _replaced(kind: type, name: str, function: Callable[..., Any]) -> Iterator[N
 
 
 def _with_subclasses(kind: type) -> set[type]:
-    """Return a class and all its direct and indirect subclasses."""
     return {kind}.union(*map(_with_subclasses, kind.__subclasses__()))
 
 

@@ -95,8 +95,7 @@ class Training:
         agree: Mapping[str, Any] | None = None,
         data_dir: str | os.PathLike[str] | None = None,
     ) -> Peer:
-        """Attach to the daemon, and print a note if the job's rounds or weighting differ from
-        `rounds` and `weighted`.
+        """Attach to the daemon, and print a note if the job is not what the app expects.
 
         `rounds` is the number of rounds that the app expects, or 0 for any number. `weighted` is
         true if it expects an average weighted by the numbers of examples. `fit_job` adapts the
@@ -138,7 +137,7 @@ class Training:
         if result is None:
             with signs_of_work(peer):
                 result = self._call_fit(self.parameters.for_client(), round)
-        if result.count:  # the number of examples on which the client has trained
+        if result.count:  # of examples
             self.parameters.take(result.arrays)
         _end_round(peer, result.count, self._calls.figures(result.metrics))
 

@@ -52,7 +52,7 @@ KNEE = 0.25
 UNUSUAL = 5.0
 # A category with at least this many buckets expects unlisted values, so they cause no warning.
 MANY_BUCKETS = 64
-ORIGIN = datetime.date(2000, 1, 1)  # dates are counted in days from it
+ORIGIN = datetime.date(2000, 1, 1)
 YES = frozenset(
     {"yes", "true", "y", "t", "ja", "j", "wahr", "oui", "vrai", "si", "sí", "sim", "checked"}
 )

@@ -98,7 +98,7 @@ class Model:
         known = {name.casefold(): name for name in self.sites}
         if site.casefold() == str(self.facts.get("site_without_intercept", "")).casefold():
             site = ""  # the exporting site had too few records, and has trained with the median
-        # A survival model has the baseline hazard of only one site, so no other site can be named.
+        # A survival model has the baseline hazard of only one site.
         is_survival_model = "baseline" in self.facts
         if site and is_survival_model:
             if not (exporting_site := str(self.facts.get("figures_at", ""))):
@@ -433,7 +433,7 @@ class Model:
 
 
 def facts_of(metadata: Mapping[str, str], path: Path) -> dict[str, Any]:
-    """Parse the description of the model in a file's metadata. Raises ValueError."""
+    """Parse and check the facts in a file's metadata. Raises ValueError."""
     if METADATA not in metadata:
         what = "is a checkpoint" if CHECKPOINT in metadata else "does not say what its inputs mean"
         raise ValueError(f"{path} {what}; export it again with gossipctl")

@@ -97,7 +97,6 @@ def table(
     layers["output"] = output = nn.Linear(first.features + hidden, classes)
     with torch.no_grad():
         output.bias.zero_()
-        # Draw small output weights, and then zero all of them except those of the hidden units.
         output.weight.normal_(std=1 / max(1, hidden))[:, : first.features] = 0
     return nn.Sequential(layers)
 
@@ -209,8 +208,7 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
             return 0
     except ValueError:
         return 0
-    # Add the linear layers, where each output has a weight for each input, and a bias.
-    layers = itertools.pairwise([*widths, classes])
+    layers = itertools.pairwise([*widths, classes])  # the linear ones; "+ 1" is a bias
     return convolution_weights + sum((inputs + 1) * outputs for inputs, outputs in layers)
 
 

@@ -114,8 +114,8 @@ def _is_ct(data: Any) -> bool:
 def picture(file: Path, white: float, window: Sequence[float] = ()) -> Image:
     """Read a file as a Pillow image of 8 bits, in mode L (grey) or RGB.
 
-    `white` is the job's value for white in grey pictures without a window, or 0. `window` is the
-    job's (centre, width) for all CT files, or empty. Raises PictureRefused, PictureDamaged.
+    The job's `white` may be 0, and its `window`, (centre, width), may be empty. Raises
+    PictureRefused, PictureDamaged.
     """
     from PIL import Image
     from pydicom.pixels import apply_color_lut, pixel_array
@@ -206,7 +206,7 @@ def _check_inflated_size(file: Path) -> None:
         )
         if meta.get("TransferSyntaxUID") != uid.DeflatedExplicitVRLittleEndian:
             return
-        # Inflate piece by piece, and keep only the size. The negative argument means raw deflate.
+        # The negative argument means raw deflate.
         inflater = zlib.decompressobj(-zlib.MAX_WBITS)
         size = 0
         # A piece of 16 kB inflates to at most 17 MB.
