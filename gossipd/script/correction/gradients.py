@@ -7,7 +7,6 @@ with the next correction and lookahead (`learner.algorithms.scaffold`). The corr
 the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
 
 A turn calls `begin_turn`, then `_correct` and `after_step` around each step, and last `write_mean`.
-With torch.distributed, a script has several processes, and only the first gets the shared memory.
 
 A `Bucket` lays out several tensors in one flat tensor: `gather` copies them there, and `scatter`
 copies them back. Each parameter has a *slot* with its sum, and the slots of one bucket form a
@@ -153,7 +152,7 @@ class GradientCorrection:
         """Write the mean gradient to `out`, float32, and begin a new sum. Returns False, and writes
         nothing, if no process has added up a step.
         """
-        # `_correct` has counted every step. Subtract the steps that GradScaler has skipped.
+        # `_correct` has counted the skipped steps too.
         for optimizer, skipped in self._skipped.items():
             count = int(skipped)
             for slot, _ in self._slots_of(optimizer):
@@ -245,8 +244,7 @@ class GradientCorrection:
         sign: int,
         dtype: Any,
     ) -> None:
-        """Correct the gradients of one bucket. A slot that is not in `gradients` counts as zero,
-        which changes nothing."""
+        """A slot that is not in `gradients` counts as zero, which changes nothing."""
         import torch
 
         slot_gradients = [gradients.get(slot) for slot in bundle.slots]

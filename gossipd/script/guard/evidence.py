@@ -59,10 +59,10 @@ COMPARISONS = 2
 class Stage(enum.Enum):
     """Which model's loss an inquiry needs next, or how the inquiry has ended."""
 
-    WATCH = enum.auto()  # stage 1: needs the suspected model's loss
-    GOOD = enum.auto()  # stage 2: needs the last good model's loss
-    GOOD_AFTER_STEP = enum.auto()  # stage 2: needs the last good model's loss after one step
-    CONFIRM = enum.auto()  # stage 3: needs the suspected model's loss once more
+    WATCH = enum.auto()  # stage 1: the suspected model
+    GOOD = enum.auto()  # stage 2: the good model
+    GOOD_AFTER_STEP = enum.auto()  # stage 2: the good model after one step
+    CONFIRM = enum.auto()  # stage 3: the suspected model once more
     KEEP = enum.auto()  # ended: the steps have done no harm
     WORSE = enum.auto()  # ended: the steps have made the model worse
     UNKNOWN = enum.auto()  # ended without a decision, because no further step is possible
@@ -109,7 +109,6 @@ class LossHistory:
         self._recent.append(loss)
 
     def is_jump(self, loss: float) -> bool:
-        """Check whether a loss is far above the recent ones."""
         losses = self.losses
         if not losses or loss <= max(losses):
             return False
@@ -251,8 +250,7 @@ class Inquiry:
             if may_end or len(self.watched) >= MAX_WATCHED_STEPS:
                 self.stage = Stage.KEEP
         elif is_latest and steps_left and (has_waited or steps_left == 1):
-            # The loss is worse. Compare with the good model once enough steps were watched, or if
-            # only one step is left to do that.
+            # The comparison needs a step, so it begins early if only one is left.
             self._comparison_number = 1
             self.stage = Stage.GOOD
 

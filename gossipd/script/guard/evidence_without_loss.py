@@ -91,7 +91,6 @@ class ChangeHistory:
             self._turns_since_discard += 1
 
     def on_discard(self) -> None:
-        """Note that the guard has discarded steps."""
         self._turns_since_discard = 0
         self._first_distances.clear()
 
@@ -167,8 +166,7 @@ class GradientHistory(LossHistory):
             self._peaks[-1] = max(self._peaks[-1], loss)
 
     def is_jump(self, loss: float) -> bool:
-        # A jump is far above the peaks of all remembered turns, and extreme beside the recent
-        # values. These are squared norms, so the factor JUMP is squared too.
+        # These are squared norms, so the factor JUMP is squared too.
         if not self.losses or loss <= JUMP**2 * max(MIN_SCALE, *self._peaks):
             return False
         return is_extreme(loss, median(self.losses))
@@ -193,16 +191,13 @@ class GradientInquiry(Inquiry):
         *,
         is_recurring: bool = False,
     ) -> None:
-        """`earlier` has the values before the jump. It is empty if the run began with the jump.
-        `is_recurring` is true if a class weight explains both this jump and an earlier, undone one.
-        """
+        """`earlier` is empty if the run began with the jump."""
         super().__init__(earlier, jump, is_recurring=is_recurring)
         self.movement = movement
         """How far the suspected model has moved. The guard keeps this up to date."""
 
     @property
     def is_single_batch(self) -> bool:
-        """Whether one bad batch explains the jump, because the values have fallen far since."""
         # At a run's start, healthy gradients fall quickly too. So there the jump must be extreme.
         if not self._earlier_losses:
             return bool(self.watched) and is_extreme(self.jump, max(self.watched))
@@ -214,7 +209,6 @@ class GradientInquiry(Inquiry):
 
     @property
     def accepted(self) -> list[float]:
-        """The values to add to the history if the steps are kept."""
         if not self._earlier_losses and not self.is_single_batch:  # the run's start was healthy
             return super().accepted  # the jump and all watched values
         # Keep the jump out of the history. A bad record does no harm at a learning rate of 0, as in
@@ -222,7 +216,6 @@ class GradientInquiry(Inquiry):
         return self.watched[-1:]
 
     def conclusion(self) -> Stage:
-        """Return how the inquiry ends if no further step comes."""
         stage = super().conclusion()
         if not any(self._earlier_losses) and not self._good_losses:
             # No value above 0 is known of a good model, so never discard. Even WRECKED proves

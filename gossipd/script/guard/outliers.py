@@ -54,7 +54,6 @@ MAX_EXTRA_STEPS = 12
 # In this many steps, a momentum of 0.9 falls to a billionth.
 BAD_MOMENTUM_STEPS = 200
 
-# The stages of an inquiry in which the script trains the good model, not the suspected model.
 ON_GOOD_MODEL = (Stage.GOOD, Stage.GOOD_AFTER_STEP)
 FINAL_STAGES = (Stage.KEEP, Stage.WORSE, Stage.UNKNOWN)
 
@@ -63,7 +62,7 @@ FINAL_STAGES = (Stage.KEEP, Stage.WORSE, Stage.UNKNOWN)
 class _Turn:
     """What the guard knows of the current turn."""
 
-    attachment: Attachment  # the connection to the learner; its shared memory has the good model
+    attachment: Attachment  # its segment has the good model
     norm: float  # the norm of the parameters at the turn's beginning
     statistics: RunningStatistics  # suspects BatchNorm's after a jump; the next step decides
     earlier_losses: list[float]  # the history at the turn's beginning; empty in the first turn
@@ -122,7 +121,7 @@ class ScriptGuard:
         return self._inquiry is not None or self._turn.statistics.is_suspected
 
     def begin_turn(self, attachment: Attachment, norm: float) -> None:
-        """Begin to watch a turn. `norm` is the norm of the good model's parameters."""
+        """`norm` is the norm of the good model's parameters."""
         statistics = RunningStatistics(self._trained.modules, self._ranks)
         self._turn = _Turn(attachment, norm, statistics, self._history.losses)
         self._history.begin_turn()
@@ -167,17 +166,15 @@ class ScriptGuard:
         needs_check = self.is_waiting or turn_left <= 0 or run_left <= MAX_EXTRA_STEPS
         if not needs_check and not self._signals.is_free_to_read:  # reading would be slow
             return
-        # First check: the loss of each step since the last reading.
         steps_left = self._steps_left(turn, turn_left, run_left)
         values = self._read(turn)
         for number, value in enumerate(values, 1):
             is_latest = number == len(values)
             is_due = is_latest and turn_left <= 0
             self._judge(turn, value, steps_left, is_latest=is_latest, is_due=is_due)
-        # Second check, at the turn's end: how far the weights have moved.
         if turn.is_finite and turn_left <= 0 and not turn.is_change_judged:
             self._judge_change(turn)
-        # Third check: BatchNorm's running statistics. `check` returns True if it has repaired them.
+        # `check` returns True if it has repaired the statistics.
         if turn.is_finite and needs_check and self._inquiry is None and turn.statistics.check():
             self.finding = self.finding or "statistics"
             self.changes += 1

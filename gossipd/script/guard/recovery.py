@@ -1,15 +1,12 @@
 """Measures, copies and restores a script's weights and optimizer state for the guard.
 
-The learner has the good model, so the script copies only the tensors that are trained but not
-exchanged. During an inquiry, it also copies the suspected model and the state of its optimizers.
-All copies are on the CPU.
+The attachment's segment has the good model, so the script copies only the tensors that are trained
+but not exchanged. During an inquiry, it also copies the suspected model and the state of its
+optimizers. All copies are on the CPU.
 
 An inquiry calls `set_aside`, `return_to_good`, and perhaps `bring_back`. The learner judges each
 turn too, by the norms from `measure`. If it accepts the turn, `keep` makes the measured state the
 good one. Otherwise `undo` is called.
-
-An `attachment` is the connection to the learner, whose shared memory has the good model. With
-torch.distributed, a script has several processes, and only the first has that memory.
 
 Rules kept here:
 - an optimizer's good state is not copied. After a discard, its momentum is zeroed, and each tensor
@@ -326,8 +323,7 @@ class Recovery:
 
     def _moment_limit(self, key: tuple[int, str]) -> float:
         """Return the value to which a tensor of second moments is cut; 0 if no good value is known.
-        `key` is the weight's id and the key in its state. In a new optimizer, second moments grow
-        with the number of steps, so the limit grows in the same proportion.
+        In a new optimizer, second moments grow with the number of steps, so the limit does too.
         """
         growth = self._steps / self._steps_at_good_moments if self._steps_at_good_moments else 1.0
         return growth * self._good_moments.get(key, 0.0)
@@ -371,7 +367,6 @@ class Recovery:
     def _unshared_tensors(self, attachment: Attachment) -> list[Tensor]:
         """List the tensors that training may change, and that the learner does not have."""
         trained = self._trained
-        # Collect the tensors that the script has declared personal, and those that are optimized.
         tensors = [*trained.declared.personal().values()]
         for group in self._groups():
             tensors += [weight for weight in group["params"] if weight.requires_grad]

@@ -217,7 +217,7 @@ class Optimizers:
         self._stepping.add(id(optimizer))
 
     def _after_real_step(self, optimizer: Any, *_: Any) -> None:
-        """The hook after the innermost optimizer's `step`, which really changes the weights."""
+        """The hook after the innermost optimizer's `step`."""
         # Hooks run twice if `step` calls that of a base class. The first run has ended the step.
         if id(optimizer) not in self._stepping:
             return
@@ -229,9 +229,7 @@ class Optimizers:
         self._after_step(optimizer)
 
     def _after_step(self, optimizer: Any, *_: Any) -> None:
-        """The hook after an outer optimizer's `step`, and the end of `_after_real_step`. It reports
-        the step once the outermost `step` has ended, if the innermost has run.
-        """
+        """The hook after an outer optimizer's `step`, and the end of `_after_real_step`."""
         self._stepping.discard(id(optimizer))
         if self._stepping or not self._has_stepped or self._callback is None:
             return

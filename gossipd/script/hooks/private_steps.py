@@ -89,7 +89,6 @@ class UnusedBatches:
         self._sizes = Counter[int]()
 
     def add(self, records: int) -> None:
-        """Note that the data loader has drawn a batch."""
         self._sizes[records] += 1
 
     def use(self, records: int) -> None:
@@ -107,9 +106,7 @@ class PrivateSteps:
     """Checks each step of an opacus optimizer before it is taken."""
 
     def __init__(self, model: nn.Module, optimizer: Any, batches: UnusedBatches) -> None:
-        """Keep the model's frozen BatchNorm layers in evaluation mode. Raises Refused for one
-        without running statistics. `batches` is filled by the script's data loader.
-        """
+        """Raises Refused for a BatchNorm layer without running statistics."""
         self._model = model
         # A weak proxy avoids a reference cycle, because the optimizer keeps this object alive.
         self._optimizer: Any = weakref.proxy(optimizer)

@@ -157,10 +157,8 @@ def _hook_all_optimizers() -> None:
 
 
 def _gossipd_hook_needs_fullgraph_false(optimizer: Optimizer, *_: Any) -> None:
-    """Notify the listeners and update the hooks, because an optimizer begins a step.
-
-    The odd name is a hint to the user: PyTorch's error shows it if a script compiles the step with
-    `fullgraph=True`.
+    """The global pre-hook. Its odd name is a hint to the user: PyTorch's error shows it if a script
+    compiles the step with `fullgraph=True`.
     """
     for reference in _listeners.copy().values():
         if (listener := reference()) is not None:

@@ -5,8 +5,7 @@ for all earlier kernels. So tensors of one dtype are gathered in one flat tensor
 is copied through pinned memory.
 
 On the CPU, or *host*, passes over memory cost most. There a large tensor is a bucket by itself, and
-is not copied. It is cut into pieces, and all operations are done on one piece while that piece is
-in the cache.
+is not copied. All operations are done on one piece of it before the next.
 
 A *wrapper* is a subclass of Tensor that keeps its values in other tensors, such as a quantized
 weight. It shares no bucket. `plain` reads its values, and `assign` writes them.
@@ -216,7 +215,6 @@ def read_scalars(values: Sequence[Any]) -> list[float]:
     on_device = [
         (value, index) for index, value in enumerate(values) if not getattr(value, "is_cpu", True)
     ]
-    # Read each batch of several tensors in one copy. The last line converts all other values.
     for batch, indices in batches(on_device):
         if len(batch) > 1:
             import torch
@@ -248,8 +246,7 @@ def _copy_all(targets: list[Tensor], sources: list[Tensor]) -> None:
 
 
 def _dense_strides(tensor: Tensor) -> tuple[int, ...]:
-    """Return the strides that a copy without gaps has. On a device, it keeps the tensor's order of
-    axes in memory. On the CPU, it is row-major, as the segments are."""
+    """Return the strides of a copy without gaps. On the CPU, it is row-major, like the segments."""
     axes = list(reversed(range(tensor.dim())))  # from the innermost to the outermost
     if not tensor.is_cpu and not tensor.is_contiguous():
         axes.sort(key=lambda axis: tensor.stride(axis))

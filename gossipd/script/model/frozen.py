@@ -99,8 +99,7 @@ def hash_tensor(name: str, tensor: torch.Tensor) -> str:
 
     precision = str(tensor.dtype).removeprefix("torch.")
     flat = _flat_values(comparable(tensor))
-    # Floats of 64, 32, 16 and 8 bits get a second hash, of their values as bfloat16. For bfloat16
-    # itself and for integers, the exact hash serves as that too.
+    # For bfloat16 itself and for integers, the exact hash serves as the `bf16` hash too.
     is_rounded = flat.dtype in (torch.float64, torch.float32, torch.float16) or (
         flat.is_floating_point() and flat.element_size() == 1
     )
@@ -164,8 +163,7 @@ def digest(texts: Sequence[str]) -> str:
 
 def agree(first: str, second: str) -> bool:
     """Check whether two results of `digest` describe equal weights. An empty digest agrees with
-    every digest, because earlier releases send no digest. Other unequal digests agree only if their
-    dtypes differ, and the weights are equal as bfloat16.
+    every digest, because earlier releases send no digest.
     """
     if not first or not second or first == second:
         return True

@@ -1,6 +1,5 @@
 """Copies a script's torch tensors to the vector in shared memory, and back.
 
-With torch.distributed, a script has several processes (`Ranks`), and only the first has the vector.
 With FSDP2, each process has only a shard of a tensor. Such a tensor is a DTensor, which is
 recognized by its method `to_local`. A *wrapper* is a subclass of Tensor that keeps its values in
 other tensors, such as a quantized weight; `plain` reads it, and `assign` writes it.
@@ -171,7 +170,6 @@ class Tensors:
         for (_, new), (_, old) in zip(new_parts, changes, strict=True):
             if new is not None and old is not None:
                 torch.sub(new, old, out=old)
-        # Add the change to the parameters, and then to the buffers.
         for targets, parts in self._own_batches(changes[:parameter_count]):
             bucket = Bucket(targets)
             values = bucket.gather(targets, bucket.dtype)
@@ -196,7 +194,6 @@ class Tensors:
             if new is not None and change is not None
         )
         for values, (new, change) in on_host(needed, self._bucket_values):
-            # Compute the buffer's new value in the memory of `change`.
             change.add_(values)
             if (new >= 0).all():
                 change.copy_(change.where(change > 0, new))
@@ -255,9 +252,7 @@ class Tensors:
     def _assign(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, drops_noise: bool
     ) -> None:
-        """Copy each part of the vector into its tensor. With `drops_noise`, the parts' last bits
-        are dropped for 16-bit tensors, so that all peers round alike (`_for_rounding`).
-        """
+        """Copy each part of the vector into its tensor. `drops_noise` applies `_for_rounding`."""
         import torch
 
         for targets, parts in self._own_batches(pairs):

@@ -79,8 +79,7 @@ class UnsharedWatcher:
         self._hashes: dict[tuple[str, int], tuple[object, str]] = {}
         self._reported_names: set[str] = set()
         self._warnings: list[str] = []  # the printed warnings, which `finish` repeats
-        # Store the first hashes of all tensors.
-        self._changed_tensors(hashes_all=True)
+        self._changed_tensors(hashes_all=True)  # stores the first hashes
         listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
@@ -158,8 +157,8 @@ class UnsharedWatcher:
             dtype_and_shape = (tensor.dtype, tensor.shape)
             before = self._hashes.get((name, number))
             is_known = before is not None and before[0] == dtype_and_shape
-            # The checks during the training skip large tensors, and those that require gradients.
-            # The latter were unfrozen in this round, and are exchanged from the next round on.
+            # A tensor that requires gradients was unfrozen in this round, and is exchanged from the
+            # next round on.
             is_large = tensor.numel() > CHUNK
             if is_known and not hashes_all and (is_large or tensor.requires_grad):
                 continue
