@@ -133,7 +133,6 @@ class JsonChannel:
         self._buffer = bytearray()
 
     def fileno(self) -> int:
-        """The socket's file descriptor."""
         return self._sock.fileno()
 
     def close(self) -> None:
@@ -144,8 +143,7 @@ class JsonChannel:
 
     def send(self, kind: str, *, segments: Sequence[int] = (), **fields: Any) -> None:
         """Send one message. Raises ChannelClosed, or OSError if Windows refuses the segments."""
-        # On Windows, the segments go into the message as handles. Elsewhere there are no handles,
-        # and `channels.send` attaches the file descriptors to the message's first bytes.
+        # Only Windows has handles. Elsewhere, `channels.send` attaches the file descriptors.
         if handles := channels.give_handles(segments, self.other_pid):
             fields["handles"] = handles
         data = memoryview(json.dumps({"kind": kind, **fields}).encode() + b"\n")

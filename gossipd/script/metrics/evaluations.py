@@ -113,7 +113,7 @@ class Evaluations:
             if records:
                 answer["counted"] = records
             return answer
-        # Stop counting records, because only an accuracy without predictions needs their number.
+        # Only an accuracy without predictions needs the number of records.
         if arrays or metrics:
             self._record_counter.stop()
         try:
@@ -286,7 +286,6 @@ def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
         outputs = torch.cat([torch.zeros_like(outputs), outputs], dim=1)
     try:
         y = task.targets(y.squeeze(1))
-        # The number of outputs that these targets need.
         needed = int(y.max()) + 1 if task.has_classes else task.width(y, y, ())
         # More outputs than needed are allowed only for classes, because these records may lack the
         # highest classes.

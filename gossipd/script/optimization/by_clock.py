@@ -122,9 +122,7 @@ class RateScaler:
 
 
 class StepScaler:
-    """Scales the change of the weights after each step, which has the effect of another learning
-    rate. This is for scripts whose optimizer gossipd does not know.
-    """
+    """Scales the weights' change after each step, which has the effect of another learning rate."""
 
     def __init__(self, values: Callable[[], list[Any]]) -> None:
         """`values` returns the trained tensors or arrays, which are changed in place."""

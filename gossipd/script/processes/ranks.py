@@ -1,8 +1,8 @@
 """Lets several processes that train one model together (torch.distributed) act as one peer.
 
 Rules kept here:
-- only the first process is connected to the learner. It broadcasts each message that it receives,
-  so that all processes do the same collective operations in the same order;
+- the first process broadcasts each message of the learner, so that all processes do the same
+  collective operations in the same order;
 - these broadcasts use gossipd's own gloo process group with a timeout of a year, because a peer may
   wait for hours. Tensors on the CPU use it too, because NCCL accepts no CPU tensors. All `Peer`
   objects of a process share it, and it ends with the script's default process group;

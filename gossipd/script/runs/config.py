@@ -95,7 +95,6 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     Raises TypeError or ValueError for other defaults, and Refused for a value whose key or type
     the script does not declare."""
     global _declared
-    # Collect the defaults: the keywords, and in `positional.values` those from the namespace.
     positional = read_positional([data_dir, *arguments])
     data_dir = positional.data_dir
     if duplicate_keys := positional.values.keys() & defaults.keys():
@@ -108,16 +107,14 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     if reason := why_no_config(declared):  # the values are too many or too long, for example
         raise ValueError(f"gossipd.config: {reason}")
     flag_values = _values_from_flags(declared)
-    # Take the parent process's result if it has made the same call. Otherwise rank 0 finds the
-    # values. `followed` is as in `DeclaredConfig`.
     call_key = json.dumps([declared, flag_values, fresh_after(), str(data_dir)])
     inherited = _inherited_config(call_key)
     followed, values = inherited or in_first_process(
         current_ranks(), lambda: _find_config(data_dir, declared, flag_values)
     )
-    # Keep the result for child processes and for `attach`. A repeated call with the same result
-    # must keep `_declared.experiments`. The comparison uses JSON, where 1, 1.0 and true differ.
     os.environ[INHERITED] = json.dumps([os.getpid(), call_key, followed, values])
+    # A repeated call with the same result must keep `_declared.experiments`. The comparison uses
+    # JSON, where 1, 1.0 and true differ.
     if json.dumps([followed, values]) != json.dumps([_declared.followed, _declared.values]):
         _declared = DeclaredConfig(values, followed)
     chosen = declared | flag_values | {key: _widened(values[key], declared[key]) for key in values}
@@ -231,9 +228,7 @@ def _inherited_config(call_key: str | None = None) -> tuple[int, Config] | None:
 def _find_config(
     data_dir: str | os.PathLike[str] | None, declared: Config, flag_values: Config
 ) -> tuple[int, Config]:
-    """Return the number of the experiment that this script follows, and the run's values. The
-    number is 0 if the script uses its own values.
-    """
+    """Return `followed` and `values`, as in `DeclaredConfig`."""
     answer = None if is_alone() else _await_experiment(locate(data_dir=data_dir), flag_values)
     if answer is None or answer["leads"]:
         return 0, declared | flag_values

@@ -113,7 +113,6 @@ class RunRequest:
         self._experiment = None if self._is_plain else self._declared.experiments.get(self.socket)
         self._fetched_at = -math.inf  # when a missed run's model was last requested
         config = json.dumps(self._declared.values, sort_keys=True)
-        # The flags --set need a call of `gossipd.config`.
         if set_texts() and not self._declared.values and not self._declared.followed:
             raise wrong_flag(NO_CONFIG)
         if not ranks.all(ranks.share(config) == config):  # each process compares with rank 0
@@ -159,9 +158,7 @@ class RunRequest:
         )
 
     def on_attached(self, location: Location) -> None:
-        """Remember the run and the experiment to which the script has attached. If the script has
-        to attach again, it stays in this experiment.
-        """
+        """Remember the location: if the script has to attach again, it stays in this experiment."""
         self._experiment = location.experiment
         _history.attached.add(location.run)
         if not self._is_plain:

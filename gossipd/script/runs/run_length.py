@@ -240,9 +240,7 @@ class JobFitter:
         say(text)
 
     def explain(self) -> None:
-        """Tell the owner if the job lacks the default algorithm or ignores `samples`, and why. No
-        line is printed twice.
-        """
+        """Tell the owner once if the job lacks the default algorithm or ignores `samples`."""
         job = _script_job(self._target)
         lines = [job.fallback]
         if self._passes_samples and job.settings:
@@ -300,7 +298,7 @@ def fit_to_flower(target: Target, rounds: int, *, weighted: bool) -> None:
         script_params["uncorrected"] = IS_FLOWER
     fitted = _with_one_step_a_round(current.as_written(job), rounds)
     training = fitted["training"]
-    # First submit the length with the weighting. If the daemon refuses, submit the length alone.
+    # If the daemon refuses the weighting, the length is submitted alone below.
     if weighted and job["algorithm"]["weighting"] == "equal":
         algorithm = job["algorithm"] | {"weighting": "samples"}
         params = {"job": {**fitted, "algorithm": algorithm}, **script_params}

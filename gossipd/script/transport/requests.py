@@ -50,7 +50,6 @@ class Turn:
 
     @property
     def last_round(self) -> int:
-        """The round with which the turn ends."""
         return self.round + max(1, self.span) - 1
 
     @property

@@ -5,8 +5,8 @@ Start reading at `Turns.after_step`. There is no thread: all happens within the 
 
 Rules kept here:
 - between exchanges, a step only updates counters and polls for messages;
-- with torch.distributed, a script has several processes (`Ranks`). Only the first is connected, and
-  it broadcasts each message. So they read messages only at points that all of them reach together;
+- the first process broadcasts each message. So several processes read messages only at points that
+  all of them reach together;
 - a script that has lost its learner trains on, and tries to attach again after each turn;
 - a script with differential privacy takes only the steps of its turns, because the daemon has
   counted only these in the privacy budget. So it has no overlap, and waits for a learner that it
@@ -405,9 +405,7 @@ class Turns:
                 self._shows_shared_model = False
 
     def _begin_turn(self, turn: Turn) -> None:
-        """Begin a turn. If the script is private and the job is not, leave the job and raise
-        Refused.
-        """
+        """Leaves the job and raises Refused if the script is private and the job is not."""
         self._peer.round = turn.round
         self._peer.rounds = turn.rounds
         self._peer.round_s = turn.seconds

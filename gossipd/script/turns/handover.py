@@ -7,9 +7,7 @@ turn. `apply` loads the mixed model in one of two ways:
 - with an overlap, the script has trained on. It adds `model` − `sent` to its weights, which keeps
   these steps. The segment `sent` has the weights from before the mixing.
 
-An `attachment` is the current connection to the learner, with its welcome and its segments. With
-torch.distributed, a script has several processes. All call these methods, but only the first has
-the segments; the others pass None in their place.
+All processes call these methods. Those without the segments pass None in their place.
 
 This also warns of a script's mistakes: steps that change no weight, weights that change without a
 step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
@@ -88,7 +86,6 @@ class Handover:
         return self._trained.weights
 
     def exchanged(self) -> list[torch.Tensor]:
-        """Return the torch tensors that are exchanged with other peers."""
         return self._trained.exchanged()
 
     def writable(self) -> list[Any]:
@@ -118,7 +115,6 @@ class Handover:
         self._trained.after_step()
 
     def after_step(self) -> None:
-        """Finish the work that follows each optimizer step."""
         # The correction has its own hook for the step's end, but that hook may run only after the
         # weights were exchanged. So finish its work now; a second call does nothing.
         if isinstance(self._correction, GradientCorrection):
@@ -138,9 +134,7 @@ class Handover:
         self._recovery.forget_change()
 
     def undo(self) -> None:
-        """Undo a turn that the learner has rejected. `apply` has replaced the weights already, so
-        this restores the optimizers and the tensors that are not exchanged.
-        """
+        """Restore the optimizers and the unexchanged tensors. `apply` has replaced the weights."""
         self._recovery.undo()
 
     def has_grown(self) -> bool:
@@ -203,9 +197,8 @@ class Handover:
         return attachment.segments.sent if attachment.segments and self._has_overlap else None
 
     def take_correction(self, attachment: Attachment, *, is_zero: bool, step_factor: float) -> None:
-        """At the start of a turn, load its correction, if the learner corrects gradients. With
-        `is_zero`, this turn has none, so the gradients are only added up for their mean.
-        `step_factor` multiplies the length of the turn's steps.
+        """With `is_zero`, this turn has no correction, so the gradients are only added up for their
+        mean. `step_factor` multiplies the length of the turn's steps.
         """
         if not attachment.welcome.corrects_gradients:
             return

@@ -1,4 +1,4 @@
-"""The machine for a script's side of its rounds: events in, effects out, and no I/O.
+"""The machine for a script's side of its rounds.
 
 Theory of operation. The learner gives the script a turn. After the turn's steps, the script offers
 the result, and the learner asks for a snapshot or an undo. It mixes the snapshot with the partners'
@@ -105,8 +105,8 @@ class TurnDone:
 
     - `has_steps`: false if the turn had no steps, so there is nothing to offer;
     - `ends`: true if the script trains no further;
-    - `borrowed`: the steps that were borrowed from the next turn. The overlap consists of that
-      turn's first steps, so it is shorter by as many.
+    - `borrowed`: the borrowed steps. The overlap has the next turn's first steps, so it is shorter
+      by as many.
     """
 
     has_steps: bool
@@ -196,7 +196,7 @@ def _on_message(state: State, message: Received, steps: int) -> Transition:
 
 
 def _answer(state: State, request: Request | None) -> Transition:
-    """Handle one of the learner's requests. Most requests are themselves the effect."""
+    """Most requests are themselves the effect."""
     match request:
         case Turn():  # it covers the rounds from `round` to `last_round`
             state = replace(state, round=request.last_round, rounds_done=request.round - 1)
