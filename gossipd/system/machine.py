@@ -194,7 +194,6 @@ def _memory_limits(files: Sequence[tuple[str, str]]) -> list[tuple[Path, int]]:
             if controllers in ("", "memory"):
                 groups |= {PurePosixPath(name), *PurePosixPath(name).parents}
     limits = []
-    # Try each group under each root. Only some of these files exist.
     for root, file in files:
         for group in groups:
             with contextlib.suppress(OSError, ValueError):  # no such group, or "max"
@@ -212,8 +211,8 @@ def _cpu_control_groups() -> Iterator[Path]:
             group_by_file_system["cgroup2"] = Path(name)
         elif "cpu" in controllers.split(","):
             group_by_file_system["cgroup"] = Path(name)
-    # Find the groups' folders. In a line of mountinfo, the fourth and fifth fields are the mounted
-    # group (`root`) and the mount point (`folder`). The type of the file system follows " - ".
+    # In a line of mountinfo, the fourth and fifth fields are the mounted group (`root`) and the
+    # mount point (`folder`). The type of the file system follows " - ".
     for line in os.fsdecode((OWN_PROCESS / "mountinfo").read_bytes()).splitlines():
         mount, _, file_system = line.partition(" - ")
         # In a container, the mount's root may be the container's own group.

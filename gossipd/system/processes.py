@@ -50,8 +50,7 @@ class Kind(enum.Enum):
 
     FOREGROUND = enum.auto()  # the child gets the terminal's Ctrl-C too
     APART = enum.auto()  # the child gets no Ctrl-C, so this process decides when it ends
-    # Like APART, but the child must be given to `ProcessTree`. On Windows it is suspended until
-    # then.
+    # Like APART, but the child must be given to `ProcessTree`. Windows suspends it until then.
     TREE = enum.auto()
     # The child outlives this process and the terminal. Redirect all its output.
     DETACHED = enum.auto()

@@ -225,12 +225,10 @@ class InterruptibleSocket(socket.socket):
     """
 
     def recv(self, *arguments: Any) -> bytes:
-        """Receive as `socket.recv` does."""
         self._wait_for_data()
         return super().recv(*arguments)
 
     def recv_into(self, *arguments: Any, **options: Any) -> int:
-        """Receive as `socket.recv_into` does."""
         self._wait_for_data()
         return super().recv_into(*arguments, **options)
 

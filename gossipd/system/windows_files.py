@@ -176,7 +176,6 @@ def lock(descriptor: int, *, shared: bool, wait: bool) -> None:
 
 
 def unlock(descriptor: int) -> None:
-    """Undo `lock`."""
     with _os_errors():
         win32file.UnlockFileEx(msvcrt.get_osfhandle(descriptor), 1, 0, _lock_offset())
 

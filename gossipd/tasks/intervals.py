@@ -83,7 +83,6 @@ class Spread:
     """One model's figure, with the data from which its interval is computed.
 
     - `value`: the figure on all records;
-    - `shifts`: each block's shift;
     - `groups`, `records`: the numbers of groups and records on which the figure depends;
     - `is_enough`: whether there are enough groups for an interval;
     - `is_exact`: whether the figure would be the same on any records, as the AUROC of a constant
@@ -119,7 +118,6 @@ class Moments:
 
     @classmethod
     def of(cls, shifts: Sequence[float]) -> Moments:
-        """Compute the moments of the shifts of a `Spread`."""
         error = math.hypot(*shifts)
         third, fourth = (
             sum((shift / (error or 1)) ** power for shift in shifts) for power in (3, 4)
@@ -352,9 +350,7 @@ def _margins_of_proportions(spread: Spread, other: Spread) -> Bounds:
 
 
 def _margins(moments: Moments) -> Bounds:
-    """Return the margins of Student's interval below and above the figure. The margin on the side
-    of the skew is longer.
-    """
+    """Return the margins of Student's interval below and above the figure."""
     if not (error := moments.error):
         return 0.0, 0.0
     # Johnson's correction for skew. `third` is positive if the long tail is above the figure.
@@ -377,9 +373,7 @@ def _widened_margin(margin: float, room: float, moments: Moments) -> float:
 
 
 def _quantile(moments: Moments) -> float:
-    """Return Student's quantile, with Satterthwaite's degrees of freedom. These are fewer if a few
-    shifts dominate the variance.
-    """
+    """Return Student's quantile, with Satterthwaite's degrees of freedom."""
     count = moments.count
     # `fourth` is 1 / count if all shifts have the same size, and 1 if one shift has all the
     # variance. So the degrees of freedom fall from count − 1 to about 2.

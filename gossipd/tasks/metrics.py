@@ -116,7 +116,6 @@ def title_of(name: str, event: str = "") -> str:
 
 
 def form_of(name: str) -> Form:
-    """How a figure is written."""
     if name in METRICS:
         return METRICS[name].form
     return "percent" if name == "accuracy" else "number"

@@ -150,9 +150,7 @@ class Scoring:
         return self._finite_figures([*metrics_of(self.task)], seen)
 
     def figures(self, seen: Predictions) -> dict[str, float]:
-        """Compute the accuracy, the loss and the task's metrics, as far as they are defined for
-        these records.
-        """
+        """Like `metrics`, with the accuracy and the loss."""
         return self._finite_figures(["accuracy", "loss", *metrics_of(self.task)], seen)
 
     def constant(self, seen: Predictions, y_train: Tensor) -> Predictions:

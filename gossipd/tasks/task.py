@@ -206,7 +206,6 @@ class Task(ABC):
         return classes or columns
 
     def is_probability(self, answer: str) -> bool:
-        """Whether the answer with this name is a probability."""
         return self.gives_probabilities
 
     def meaning(self, answers: Sequence[str]) -> list[str]:

@@ -58,8 +58,8 @@ class Mirrors:
         mirror = Mirror(self._run_folder / f"owner{owner}")
         mirror.add_folder(self.directory)
         mirror.add_folder(self.script if self.script.is_dir() else self.script.parent)
-        # Add the prepared files. `detach` first replaces linked folders above each by real ones, so
-        # that nothing is added to the user's folders.
+        # `detach` replaces the linked folders above each prepared file by real ones, so that
+        # nothing is added to the user's folders.
         for path in self._prepared_paths or ():
             mirror.detach(mirror.place_of(path).parent)
             if not os.path.lexists(mirror.place_of(path)):
@@ -133,7 +133,6 @@ class ComparisonFiles:
             Mirror(root).prune(prepared)
         copies = dict(changed_files(self._folder / ORIGINALS_FOLDER))
         if written := sorted(set(files_in(self._folder)) - set(copies.values())):
-            # Prefer a file from the way "gossipd" as the example.
             example = min(
                 written, key=lambda file: not file.is_relative_to(self._folder / "gossipd-1")
             )

@@ -3,8 +3,7 @@
 The user's `/home/ann/project` is at `ROOT/home/ann/project`. The folders above it have links to all
 their other entries, so paths with `..` work. Small files are copied, and large ones are linked.
 
-A path in the mirror is a *place*. Before a script writes through a link, `detach` replaces that
-link by a copy.
+A path in the mirror is a *place*.
 
 A folder is either one link, or is mirrored with all its subfolders. Otherwise a script would miss
 files: `os.walk` and `rglob` follow a link at which they begin, but skip the links below it.
@@ -96,7 +95,6 @@ class Mirror:
         path that leads out is replaced by a mirror or copy of its target. Without `keeps_content`,
         a file's copy is empty."""
         for level in (*reversed(path.parents), path):
-            # Replace only links that lie in the mirror.
             if not level.is_symlink() or not level.parent.resolve().is_relative_to(self.root):
                 continue
             source = level.resolve()
