@@ -139,7 +139,6 @@ def attach(
     )
     request = RunRequest(target, run, fitter, ranks)
 
-    # Describe the script, for the learner or for the laboratory in its place.
     trained.has_stepped = has_trained or _has_trained_already(trained, optimizers)
     laboratory = None
     if (folder := laboratory_folder()) is not None:

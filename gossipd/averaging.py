@@ -245,7 +245,7 @@ def _read_file(
     metadata = header.pop("__metadata__")
     _check_layout(header, sent)
     means = {}
-    # Read the tensors in the file's order, each straight into its final memory.
+    # Each tensor is read straight into its final memory.
     for name in sorted(header, key=lambda name: header[name]["data_offsets"]):
         library = sys.modules["torch" if _is_tensor(sent[name]) else "numpy"]
         means[name] = library.empty_like(sent[name])

@@ -78,7 +78,7 @@ class Target(NamedTuple):
 
     @property
     def path(self) -> str:
-        """The HTTP path of the JSON-RPC API. It selects the job that calls refer to."""
+        """The HTTP path of the JSON-RPC API for `job`."""
         return f"/rpc/{quote(self.job, safe='')}" if self.job else "/rpc"
 
     def connect(self) -> socket.socket:

@@ -63,7 +63,7 @@ class GossipHandler:
             (Events.EXCEPTION_RAISED, self._on_exception),
         ):
             engine.add_event_handler(event, handler)
-            # Ignite has appended the handler. Move it to the front, so that it runs first.
+            # Ignite has appended the handler, but it has to run first.
             handlers = _handlers(engine)[event]
             handlers.insert(0, handlers.pop())
 
@@ -99,8 +99,7 @@ class GossipHandler:
         # This call counts no step. It tells the peer that `step` follows each optimizer step. Then
         # even the first exchange is left to `step`, which brings the batch's loss.
         peer.step()
-        # Say how the run's length differs from the trainer's, unless the peer trains alone.
-        if peer.is_in_job or peer.finished:
+        if peer.is_in_job or peer.finished:  # it does not train alone
             wanted_steps = self._options.get("steps", self._wanted_steps)
             tell_run_length(
                 peer, wanted_steps=wanted_steps, resumed_at=resumed_at, remedy="raise max_epochs"
@@ -213,7 +212,6 @@ def _optimizer_steps(engine: Any, iterations: int) -> int:
     batches_per_step: int = getattr(engine, "accumulation_steps", 1)
     # Without a known length, count each step as an epoch. That gives a plain division.
     epoch_length: int = engine.state.epoch_length or batches_per_step
-    # The steps of all complete epochs, plus the steps of the begun epoch.
     return (
         iterations // epoch_length * math.ceil(epoch_length / batches_per_step)
         + iterations % epoch_length // batches_per_step

@@ -88,8 +88,7 @@ class GossipCallback(Callback):
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
         defaults = _attach_defaults(trainer, pl_module)
         if "steps" not in self._options and not trainer.fast_dev_run:
-            # Propose the Trainer's remaining steps as the run's length. A very large number of
-            # steps or epochs is taken to mean "no limit", and proposes nothing.
+            # A very large number of steps or epochs means "no limit", and proposes no run length.
             epochs = self._wanted_step_count / _epoch_steps(trainer)
             defaults["steps"] = proposed_steps(
                 self._wanted_step_count, resumed_at=resumed_at, epochs=epochs
@@ -98,8 +97,7 @@ class GossipCallback(Callback):
         # This call counts no step. It tells the peer that `step` follows each optimizer step. Then
         # even the first exchange is left to `step`, which brings the batch's loss.
         peer.step()
-        # Say how the run's length differs from the Trainer's, unless the peer trains alone.
-        if peer.is_in_job or peer.finished:
+        if peer.is_in_job or peer.finished:  # it does not train alone
             # `{}` gets the needed steps. Lightning stops at whichever limit comes first, so the
             # advice names both.
             remedy = "set max_steps={} and max_epochs=-1"
@@ -108,7 +106,6 @@ class GossipCallback(Callback):
             )
         if peer.finished:
             _stop(trainer)
-        # Take control of the learning rate schedulers, so that they follow the run's progress.
         for config in trainer.lr_scheduler_configs if peer.is_in_job else ():
             if can_follow(config.scheduler) and pl_module.automatic_optimization:
                 self._schedules.append((Schedule(config.scheduler), config))

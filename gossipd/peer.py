@@ -108,12 +108,9 @@ class Peer:
     ) -> None:
         """Create the peer, and wait for its first turn.
 
-        - `ranks`: the script's processes, if it uses torch.distributed. Only the first process is
-          connected to the learner;
         - `attach`: connects to the learner, and raises NotRunning if there is no daemon. It is None
           for a script that trains alone;
         - `steps`: the number of steps that the script wants; 0 if it is unknown;
-        - `evaluate`: returns metrics of the current weights;
         - `in_trainer`: true for a trainer's callback, which needs no advice on when to save the
           model;
         - `late_reports`: sends the metrics that are reported after the run's end;
@@ -170,13 +167,12 @@ class Peer:
         # Whether a hook on the optimizer reports the steps that the script takes after the peer has
         # left. Without that hook, each call of `step` counts as such a step.
         self._sees_later_steps = False
-        # Whether the script has called `step` since the last optimizer step. If so, the exchange is
-        # left to its next call. A private script starts with true, which is safe: if the call does
-        # not come, `may_step` does the exchange before the next step.
+        # Whether the script has called `step` since the last optimizer step. A private script
+        # starts with true: if the call does not come, `may_step` exchanges before the next step.
         self._was_step_called = privately is not None
         self._is_replaced = False  # whether a later `attach` has taken this peer's place
         self._calls_since_optimizer_step = 0  # of `step`
-        _hider.hide()  # hides `step` and `report` from `torch.compile`
+        _hider.hide()
         if optimizers is None and trained.exchanged():
             listen_to_steps(_hider)
         # An earlier peer of this process may still watch these optimizers (`_on_left`). End that.
@@ -282,9 +278,8 @@ class Peer:
         self._refuse_if_captured()
         self._turns.steps.taken += steps
         self._calls_since_optimizer_step = 0
-        # `after_step` exchanges the weights if the turn is over. If the script has called `step`
-        # after its previous optimizer step, it will probably do so again. Then leave `after_step`
-        # to that call, which brings the loss.
+        # If the script has called `step` after its previous optimizer step, it will probably do so
+        # again. Then leave the exchange to that call, which brings the loss.
         if self.is_in_job and not self._was_step_called:
             self._turns.after_step()
             if training.late_edits is not None:

@@ -166,7 +166,6 @@ def _shuffled(labels: Tensor, seed: int) -> Tensor:
 
 
 def _by_label(labels: Tensor, indices: Tensor) -> Tensor:
-    """Sort the sample `indices` by their labels."""
     return indices[labels[indices].argsort(stable=True)]
 
 
@@ -181,10 +180,7 @@ def samples_by_class(labels: Tensor, seed: int, *, classes: int = 0) -> list[Ten
 def _dirichlet_split(
     groups: list[Tensor], partition: Settings, rng: numpy.random.Generator
 ) -> list[Tensor]:
-    """Split each group in proportions drawn from Dir(alpha). A group has the sample indices of one
-    class, or of the whole data set. If every draw leaves a part too small, the last draw is used,
-    and that part is filled up.
-    """
+    """Split each group, which has the sample indices of one class or of the whole data set."""
     sizes = [len(samples) for samples in groups]
     minimum = min(MINIMUM_SAMPLES, sum(sizes) // partition.parts)
     for _ in range(REDRAWS):

@@ -44,9 +44,7 @@ ENDING_S = 2.0  # the time from the end of a daemon's API to the end of its proc
 
 @dataclass(frozen=True, slots=True)
 class _Child:
-    """A daemon that the process with the id `parent` has started. A forked process inherits this
-    object, but must not stop the daemon.
-    """
+    """A daemon that the process with the id `parent` has started. A fork inherits this object."""
 
     process: subprocess.Popen[bytes]
     target: Target  # the address of its control API
@@ -171,9 +169,7 @@ def is_running(target: Target) -> bool:
 
 
 def _wait_while_stopping(target: Target) -> None:
-    """If the daemon at `target` is stopping, wait for its end. Return at once if it runs normally,
-    or if there is none. Raises ControlError.
-    """
+    """If the daemon at `target` is stopping, wait for its end. Raises ControlError."""
     deadline = time.monotonic() + STOP_S
     was_stopping = False
     while time.monotonic() < deadline:

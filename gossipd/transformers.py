@@ -80,7 +80,6 @@ class GossipCallback(TrainerCallback):
             return
         ranks = current_ranks()
         target = locate(data_dir=self._options.get("data_dir"))
-        # Only the script's first process asks the daemon, and tells the other processes.
         if ranks.share(ranks.is_first and goes_by_clock(target)):
             self._original_max_steps = args.max_steps
             self._has_own_scheduler = context.get("lr_scheduler") is not None
@@ -288,9 +287,7 @@ class _RunSchedule:
 
 
 def _return_to_own_length(args: Any, state: Any, loader: Any) -> None:
-    """Undo the effects of the raised `max_steps` on the Trainer's state: compute its lengths and
-    intervals again from the original arguments.
-    """
+    """Compute the lengths and intervals in the Trainer's state again from the restored `args`."""
     try:
         epoch_steps = max(1, math.ceil(len(loader) / args.gradient_accumulation_steps))
     except TypeError:  # a stream, for which the Trainer demands max_steps
