@@ -129,7 +129,6 @@ def mean_weights(indices: Sequence[int] | Tensor, rows: int) -> Tensor:
 
 @contextmanager
 def one_thread() -> Iterator[None]:
-    """Run torch's operations with a single thread inside the block."""
     before = torch.get_num_threads()
     torch.set_num_threads(1)
     try:

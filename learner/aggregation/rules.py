@@ -4,8 +4,7 @@ All rules have these properties:
 - a rule takes the peer's own message [m], the neighbours' messages [k, m] and their weights, and
   returns a new message; it does not change its input. Only a user's own class may have state;
 - the peer's own message is trusted: it is always among a rule's inputs;
-- messages with NaN or infinity are removed before a rule is called (`guard`), and their weight is
-  added to the peer's own weight.
+- the weight of a message that `guard` has removed is added to the peer's own weight.
 """
 
 from __future__ import annotations

@@ -203,8 +203,7 @@ def least_spread(products: Tensor, squares: Tensor, f: int) -> list[int]:
     while batch := list(islice(candidates, BATCH)):
         spreads = _spreads(products, torch.tensor(batch))
         batch_minimum = float(spreads.min())
-        # Among subsets that are equal up to rounding errors, keep the first one.
-        if batch_minimum < best_spread * (1 - EQUAL):
+        if batch_minimum < best_spread * (1 - EQUAL):  # of equal subsets, the first stays
             best_spread = batch_minimum
             chosen = batch[int((spreads <= batch_minimum * (1 + EQUAL)).nonzero()[0])]
     return chosen
@@ -231,8 +230,7 @@ def _far_sets(squares: Tensor, limit: float) -> list[int]:
 
 def _first_close_subset(far: list[int], row_count: int, f: int) -> list[int]:
     """The lexicographically first n − f rows of which no two are far apart. They must exist."""
-    # Go through the rows in order. Keeping a row means removing all rows that are far from it. Keep
-    # the row if a solution still exists after that; otherwise remove it.
+    # Keeping a row removes all rows that are far from it. It is kept if a solution still exists.
     alive = (1 << row_count) - 1
     budget = f
     for row in range(row_count):

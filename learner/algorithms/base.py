@@ -163,7 +163,6 @@ class Algorithm(abc.ABC):
         return messages[:, : self.dimension]
 
     def _take_steps(self) -> None:
-        """Take the optimizer steps of a round."""
         if self.clock is None:
             self.trainer.run(self.trainer.steps_left)
             return

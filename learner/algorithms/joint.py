@@ -91,7 +91,6 @@ class Reference:
         return self.start[block.part], momentum, self.beta
 
     def values(self, block: Block) -> Floats:
-        """Compute a block."""
         return kernels.reference_of(*self.terms(block))
 
 

@@ -34,8 +34,7 @@ class QGDSGDm(Algorithm):
     - With `training.delay`, a round's first steps are taken *ahead*, while the last exchange is
       still under way. They must use the old m. Steps are linear in m, so their result is corrected
       when the new m is known. Their gradients remain those at the unmixed model.
-    - With `training.round_s`, a round lasts a fixed time. `self.clock` then decides the number of
-      steps, and rescales their change as if all peers had taken equally many.
+    - In rounds by the clock, `self.clock` rescales the change to the effective steps.
 
     To save GPU memory, only m̂ is on the models' device. The rest is on the `mixing_device`.
     """

@@ -211,9 +211,7 @@ class ScaffoldRound(Round):
         return Chain([*model, (len(algorithm.scalars), scalars), (self.weight_count, tracker)])
 
     def _begin(self, first_round: int) -> None:
-        """Prepare the memory for a new round: drop what is out of date, and copy the weights from
-        which the round starts.
-        """
+        """Drop what is out of date from the memory, and store the round's "start"."""
         memory = without(self.algorithm.memory, *OF_THE_MESSAGE)
         ahead_change = memory.pop("ahead.change", None)
         if "round" in memory:
@@ -276,9 +274,8 @@ class ScaffoldRound(Round):
         )
 
     def _take_steps_ahead(self, steps: int) -> None:
-        """Take the first `steps` of the next round while the exchange is still running
-        (`training.delay`). They use the old correction, and count towards the next round's mean
-        gradient and move.
+        """These steps use the old correction, and count towards the next round's mean gradient and
+        move.
         """
         sent = self._copy_weights()
         self._corrector.correct_by(self._correction())
@@ -304,8 +301,8 @@ class ScaffoldRound(Round):
     def update(self, passes: Passes) -> None:
         """Run two passes over the weights, and choose the next turn's beta, gains and scaling.
 
-        The first pass stores the mean tracker, which estimates all peers' mean gradient. The second
-        mixes the model, and updates the correction and the momentum.
+        The first pass stores the mean tracker. The second mixes the model, and updates the
+        correction and the momentum.
         """
         algorithm = self.algorithm
         memory = algorithm.memory
@@ -313,13 +310,12 @@ class ScaffoldRound(Round):
         has_tracker = memory.get("has_tracker", torch.zeros(len(trainer), 1)).cpu()
         tracker_share = passes.scalar(HAS_GRADIENT)  # the mixing weight of peers with a tracker
 
-        # 1. The first pass. Its mean is usable if it has a partner's tracker, and no huge one.
         mean_tracker, is_plausible = self._store_mean_tracker(passes)
         mean_gradient = sample_of(self._weights_in(mean_tracker))
         has_partner = self._has_partner(passes, mean_gradient, tracker_share)
         is_usable = is_plausible & has_partner
 
-        # 2. Choose beta. The verdict also has the cosine of the last two mean gradients.
+        # The verdict has beta, and the cosine of the last two mean gradients.
         verdict = judge_model(
             memory,
             start=sample_of(memory["start"]),
@@ -332,7 +328,7 @@ class ScaffoldRound(Round):
         is_sgd = scaling.kind == SGD
         beta = torch.full_like(verdict.beta, MAX_BETA) if is_sgd else verdict.beta
 
-        # 3. The second pass. Without an own tracker or a usable mean, the correction only decays.
+        # Without an own tracker or a usable mean, the correction only decays.
         uses_mean = is_usable * has_tracker
         if not uses_mean.all():
             mean_tracker.masked_fill_(uses_mean == 0, 0.0)
@@ -346,8 +342,7 @@ class ScaffoldRound(Round):
         gains = passes.update(vectors, tracker_share * uses_mean, is_capped=not is_sgd)
         self._apply_gains(history["capped"], gains, has_partner)
 
-        # 4. Store the results. A round is incomplete if this peer has a tracker (1), but a partner
-        # has none (the share is below 1).
+        # This peer has a tracker (1), but a partner has none (the share is below 1).
         is_incomplete = bool(has_tracker[0] > tracker_share[0] + SHARE_ERROR)
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
         algorithm.memory = without(memory, *OF_THE_MESSAGE) | history | verdict.memory

@@ -68,7 +68,6 @@ class Dataset:
     messages: tuple[Message, ...] = ()
     """What the owner should know about the data."""
     preparation: int = UNNAMED
-    """The version of the preparation."""
     depends_on_preparation: bool = False
     """Whether versions 1 and 2 of the preparation give different inputs."""
     has_converted_colours: bool = False
@@ -156,7 +155,6 @@ def load(
 
     - `source_override`: this peer's own source; '' for the job's source.
     - `data_dir`: where torchvision stores data sets.
-    - `own`: the owner's settings for reading a table or a folder.
     - `run`: the checkpoint folder of a run whose split to use. It is only read.
     """
     return load_for_run(data, source_override, data_dir, seed, own, _past(run, source_override))[0]
