@@ -198,7 +198,7 @@ class AttachedScript:
         self.changed_ranges = ()
 
     def send_warnings(self) -> None:
-        """Send all `warnings`. Raises LearnerError (script) without a script."""
+        """Raises LearnerError (script) without a script."""
         while self.warnings:
             self.server.send("say", reason=self.warnings.pop())
 

@@ -72,7 +72,7 @@ class TurnGuard:
         # The sizes of the latest turns that were accepted.
         self._recent: deque[TurnSizes] = deque(maxlen=PRIVATE_TURNS if is_private else RECENT_TURNS)
         self._successive_outliers = 0  # counted only in a private job
-        self._successive_not_finite = 0  # successive turns with NaN or infinity
+        self._successive_not_finite = 0
         self._held_back_turns = 0  # the total, for the warning
         self._unjudged_turns = 0  # large turns that were sent, and that the script had not judged
         self._last_loss: float | None = None  # the previous turn's loss, even if it was held back
@@ -208,7 +208,6 @@ class TurnGuard:
             self._advice = CHECK_DATA, REPORT_LOSS if "judged" in done else UPGRADE
 
     def _note_held_back(self, finding: str) -> None:
-        """Count a discarded turn, and keep the reason for the owner's next warning."""
         self._held_back_turns += 1
         self._finding = f"{finding}, {GOES_ON}"
         if self._held_back_turns > 1:

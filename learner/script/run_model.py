@@ -1,7 +1,6 @@
 """Holds the model of a run that scripts train, and checks that each new script fits it.
 
-Besides its layout, a model has facts and marks that must be equal at all peers. Here the facts are
-called `properties`, and the marks `frozen_hashes`.
+Here a model's facts are called `properties`, and its marks `frozen_hashes`.
 
 Rules kept here:
 - the first script of a run decides the layout and the properties. They are in the checkpoints, so
@@ -97,7 +96,7 @@ class RunModel:
         if self.is_all_or_nothing:
             self._refuse_trained_weights(hello, layout, grows=has_other_layout and hello.has_grown)
         # While the run has no weights, the script decides the layout. Later, another layout is
-        # accepted only as growth; `grow` then completes the switch.
+        # accepted only as growth.
         if self._shared is None or (has_other_layout and not self.has_weights):
             self._shared = self._new_memory(layout)
         elif has_other_layout and hello.has_grown:
@@ -144,8 +143,7 @@ class RunModel:
         self.frozen_hashes = self.frozen_hashes or hashes
 
     def grow(self) -> None:
-        """Switch to the new memory, to which the script has written all its layers. The learner
-        then saves a checkpoint, and restarts."""
+        """Switch to the new memory. The learner then saves a checkpoint, and restarts."""
         assert self.growth is not None
         old = self.memory
         self._shared = self.growth.memory

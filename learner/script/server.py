@@ -79,7 +79,6 @@ class ScriptServer:
 
     @property
     def is_attached(self) -> bool:
-        """Whether a script is attached."""
         return self._channel is not None
 
     def accept(self) -> None:
@@ -148,9 +147,9 @@ class ScriptServer:
         *,
         limit_s: float = math.inf,
     ) -> Message:
-        """Wait for the script's next message of a kind, and return it. `meanwhile` is called at
-        least every WAIT_S. Raises LearnerError (script) if the script ends, or does not answer
-        within `limit_s`.
+        """Wait for the script's next message of a kind. `meanwhile` is called at least every
+        WAIT_S. Raises LearnerError (script) if the script ends, or does not answer within
+        `limit_s`.
         """
         channel = self._channel
         deadline = time.monotonic() + limit_s

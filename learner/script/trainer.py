@@ -163,12 +163,10 @@ class ScriptTrainer:
     # The script.
 
     def wait_for_script(self, wait: Callable[[str], None]) -> None:
-        """Wait until a script is attached."""
         self._script.wait(wait, on_grown=self._reset_guard)
         self.optimizer_kind = ""
 
     def has_script(self) -> bool:
-        """Whether a script is attached now."""
         self._server.read()
         return self._server.is_attached
 
@@ -226,7 +224,6 @@ class ScriptTrainer:
 
     @property
     def steps_done(self) -> int:
-        """The number of steps done in this round."""
         return self._finished_steps + (self._server.steps if self._is_working else 0)
 
     @property
@@ -296,9 +293,6 @@ class ScriptTrainer:
             self._requested_steps += steps
 
     def _run_turn(self, steps: int) -> None:
-        """Give the script a turn, unless the round rests, the script has ended, or a restored
-        checkpoint has this turn already.
-        """
         if not self.model.has_weights:
             raise LearnerError("script", NO_SCRIPT)
         if self._script.has_ended:
@@ -314,14 +308,12 @@ class ScriptTrainer:
         try:
             self._give_turn(steps)
         except LearnerError:
-            # A script that has sent `left` has ended on purpose. That is no error: later rounds mix
-            # its last model.
+            # A script that has sent `left` has ended on purpose, which is no error.
             if not self._server.take("left"):
                 raise
             self._script.has_ended = True
 
     def _give_turn(self, steps: int) -> None:
-        """Send `turn`, wait for `done`, and accept or discard the script's steps."""
         self._server.steps = 0
         self._send_turn(steps)
         began = time.monotonic()
@@ -443,7 +435,7 @@ class ScriptTrainer:
         self._finished_steps += done["steps"]
 
     def _accept_turn(self, done: Message) -> bool:
-        """Accept the script's weights. Return False if the guard holds them back."""
+        """Return False if the guard holds the turn back."""
         if self.guard is None:
             self._take_weights(done)
             return True
@@ -483,8 +475,7 @@ class ScriptTrainer:
         parameters = self.x[:, : self.layout.trained]
         start = None if scaling.stretch == 1 else parameters.clone()
         self.mark_joint(is_joint=False)
-        # The change is multiplied by `stretch` below. With `carry` and `counts`, the script scales
-        # its momentum to match.
+        # With `carry` and `counts`, the script scales its momentum to match `stretch`.
         self._server.send("write", carry=scaling.carry, counts=scaling.counts)
         written = self._server.receive("written")
         self._has_gradient = bool(written.get("gradient"))
@@ -537,19 +528,15 @@ class ScriptTrainer:
 
     @property
     def lr(self) -> float:
-        """Not available for a script. Raises LearnerError (job)."""
         self._refuse_gradients()
 
     def gradients(self, batches: int = 0) -> Tensor:
-        """Not available for a script. Raises LearnerError (job)."""
         self._refuse_gradients()
 
     def mean_gradients(self, batches: int) -> Tensor:
-        """Not available for a script. Raises LearnerError (job)."""
         self._refuse_gradients()
 
     def apply(self, gradients: Tensor, steps: int = 1) -> None:
-        """Not available for a script. Raises LearnerError (job)."""
         self._refuse_gradients()
 
     def _refuse_gradients(self) -> NoReturn:

@@ -1,4 +1,4 @@
-"""Builds a job's data, model and algorithm on one peer, and answers each command of the daemon.
+"""Builds a job's data, model and algorithm on one peer, and answers the daemon's commands.
 
 A method of `Session` returns the reply and its payload. A command either succeeds completely or
 leaves the state unchanged.
@@ -141,9 +141,7 @@ class Session:
         self._device_warning = missing_gpu(command.device, trainer.x.device, command.last_device)
 
     def _resume(self, command: messages.Configure) -> None:
-        """Compute the marks, and load a checkpoint if `command.resume`. Sets `_continued_run` to
-        the earlier run that the checkpoint comes from, or to ''.
-        """
+        """Sets `_continued_run` to the earlier run that the checkpoint comes from, or to ''."""
         # The marks are computed first, from the model as its code has built it. A script reports
         # its own marks.
         self._marks = () if self._script else assembly.frozen_marks(self._job, self._trainer)
@@ -193,7 +191,6 @@ class Session:
 
     @property
     def trains_script(self) -> bool:
-        """Whether a training script takes the steps."""
         return self._job.trains_script
 
     @property
@@ -515,8 +512,8 @@ class Session:
         return self._files.save(evaluates=command.evaluates), NO_PAYLOAD
 
     def await_script(self, command: messages.AwaitScript, payload: Received) -> Answer:
-        """Wait for a training script. If it trains more layers than the previous script, save a
-        checkpoint, and raise LearnerError (anew), after which the daemon starts a new learner.
+        """If the script trains more layers than the previous script, save a checkpoint, and raise
+        LearnerError (anew), after which the daemon starts a new learner.
         """
         if self._script is not None:
             self._script.wait_for_script(self._pauses.wait_for_script)

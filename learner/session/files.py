@@ -4,9 +4,9 @@ A checkpoint has the whole training state of a run. An exported file has only th
 outside gossipd. Both carry metadata: the model's figures, and its *meaning*, which describes the
 inputs and outputs.
 
-The trainer's weights are one flat vector, `trainer.x` [1, d], which a checkpoint stores as the
-tensor "x". Its first `layout.trained` values are the parameters, of which the last `layout.fixed`
-are frozen. The averaged buffers follow. All other buffers are *kept*: they stay outside the vector.
+A checkpoint stores the flat vector `trainer.x`, [1, d], as the tensor "x". Its first
+`layout.trained` values are the parameters, of which the last `layout.fixed` are frozen. The
+averaged buffers follow, and *kept* buffers stay outside the vector.
 """
 
 from __future__ import annotations
@@ -232,7 +232,6 @@ class ModelFiles:
         self._model.earlier_rounds = saved.metadata.trained
 
     def _metadata(self, evaluation: Evaluation | None, chosen_on: str = "") -> dict[str, Any]:
-        """Build a file's metadata: the model's inputs and outputs, its figures, and its origin."""
         model = self._model
         shown = model.figures(evaluation, chosen_on)
         meaning = meaning_of(model.job, model.data)
@@ -289,7 +288,6 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
         window = {"window": look.window} if look.window else {}
         meaning |= {"images": {**images, **window}, "normal": data.normal}
         meaning |= {"brightness": job.data.image_brightness} if job.data.image_brightness else {}
-    # For a table: the descriptions of its columns, or else only their names.
     if job.data.columns:
         return {**meaning, "columns": job.data.columns}
     if data.inputs:

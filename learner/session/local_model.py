@@ -52,7 +52,6 @@ class LocalModel:
 
     @property
     def trained(self) -> int:
-        """In how many rounds the model was trained, earlier runs included."""
         return self.earlier_rounds + self.round
 
     def ranges(self, fragment: int) -> fragments.Ranges:
@@ -171,5 +170,4 @@ def take_steps(command: RunLocal, algorithm: Algorithm, exchange: Exchange) -> V
 
 
 def accuracy_and_loss(evaluation: Evaluation | None) -> tuple[float | None, float | None]:
-    """Return both for a reply, or two None without an evaluation."""
     return (evaluation.accuracy, evaluation.loss) if evaluation else (None, None)

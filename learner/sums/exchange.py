@@ -369,7 +369,7 @@ class SumExchange:
                     trainer.put(own_model)
 
     def on_model_replaced(self) -> None:
-        """Drop the round and the digest, because the trainer has a new joint model."""
+        """The trainer has a new joint model."""
         if self._round is not None:
             self._trainer.discard_steps()
         self._round = None
@@ -413,8 +413,8 @@ class SumExchange:
 def _sees_own_model(command: messages.Message) -> bool:
     """Return whether `command` may run while the trainer has this peer's own model.
 
-    These are the round's commands, the brief evaluation before the mixing, and DescribeJoint and
-    TellScript, which do not read the trainer's weights.
+    A brief evaluation comes before the mixing. DescribeJoint and TellScript do not read the
+    trainer's weights.
     """
     if isinstance(command, messages.Evaluate):
         return command.is_brief

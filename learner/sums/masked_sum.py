@@ -36,7 +36,7 @@ Rules kept here:
 - gradients are in a sum only if every member with an update has them. Otherwise they would be
   hidden among fewer members than the updates are;
 - invalid data from another member causes at worst SumFailed;
-- no vector is copied: the work is done in pieces that stay in the processor's cache.
+- no vector is copied: the work is done in pieces.
 """
 
 from __future__ import annotations
@@ -63,8 +63,7 @@ from learner.protocol.sums import CHECK_BYTES, Term
 Values = NDArray[np.float32]
 Bytes = NDArray[np.uint8]
 
-# The number of values that are processed at a time. With their words and a mask, they fit into a
-# cache of 512 kB.
+# The number of values in a piece. With their words and a mask, they fit into a cache of 512 kB.
 PIECE = 1 << 15
 # The length of the result of `Update.sketch`. It is a prime, so that the rows of a layer do not all
 # put the same column into the same sum.
@@ -102,14 +101,13 @@ class Words:
     values: int  # the number of values in all sections together
     exact: int = 0  # the number of values in the second section, which always has 32-bit words
     bits: int = 32  # the bits of each word in the first section, the parameters: 16 or 32
-    gradient_count: int = 0  # the number of values in the third section; 0 without `scaffold`
+    gradient_count: int = 0  # the number of values in the third section, or 0
     # The number of scalars at the end of the second section. The first scalar is 1 if the member
     # has gradients, and else 0.
     scalars: int = 0
 
     @property
     def has_gradient_section(self) -> bool:
-        """Whether there is a third section, as with the algorithm `scaffold`."""
         return bool(self.gradient_count)
 
     @property
@@ -262,7 +260,7 @@ class Update:
                 for add_or_subtract, stream in streams:
                     # Encrypting zeros yields the next random bytes of this pair's mask.
                     stream.update_into(zeros[: words.nbytes], mask.data)
-                    # Overflow wraps around, so this is arithmetic modulo 2**bits.
+                    # Overflow wraps around, as intended.
                     add_or_subtract(words, mask[: words.nbytes].view(stretch.word), out=words)
         return out
 
@@ -288,7 +286,7 @@ class Update:
         for at in range(gradient_indices.start, gradient_indices.stop, PIECE):
             piece = slice(at, min(gradient_indices.stop, at + PIECE))
             own_gradients = self._message[piece]
-            # The rounding error is the gradient minus what `mask` has made of it.
+            # Subtract the gradient as `mask` has rounded it.
             mixed[piece] += own_gradients - np.rint(own_gradients * factor) / factor
 
     def _factors(self, group: Sequence[Term]) -> list[np.float32]:

@@ -190,9 +190,8 @@ def _parts(payload: Received, *, further: int = 0, size: int = 0) -> Sequence[By
 
 
 def _pieces(runs: DtypeCounts, offset: int, size: int) -> Iterator[tuple[str, slice]]:
-    """Cut the bytes from `offset` to `offset + size` of the values into pieces. Each piece has one
-    type, and fits into the processor's cache. Yield each piece's type and its range of bytes,
-    counted from `offset`.
+    """Cut the bytes from `offset` to `offset + size` of the values into pieces of one type each.
+    Yield each piece's type and its range of bytes, counted from `offset`.
     """
     start = -offset
     for dtype, count in runs:

@@ -305,8 +305,8 @@ def _noise(job: Job, counts: Sequence[int]) -> list[float]:
 
 
 def _optimizer(job: Job) -> settings.Optimizer:
-    """Return the job's optimizer settings. A private job does not clip its gradients a second time,
-    because their norm is mostly the norm of the noise.
+    """A private job does not clip its gradients a second time, because their norm is mostly the
+    norm of the noise.
     """
     if not job.privacy.active:
         return job.optimizer
@@ -314,8 +314,8 @@ def _optimizer(job: Job) -> settings.Optimizer:
 
 
 def _training(job: Job) -> settings.Training:
-    """Return the job's training settings. A private job ignores `passes`, because its noise is
-    chosen for a fixed number of steps and a fixed batch size.
+    """A private job ignores `passes`, because its noise is chosen for a fixed number of steps and a
+    fixed batch size.
     """
     return dataclasses.replace(job.training, passes=0) if job.privacy.active else job.training
 
@@ -329,7 +329,7 @@ def _penalty(
 def _batches(
     job: Job, samples: int | Tensor, part: int, random: Randomness, *, is_live: bool = False
 ) -> Batches | PoissonBatches:
-    """Return one peer's source of batches. `samples` is its number of samples, or their indices."""
+    """`samples` is the peer's number of samples, or their indices."""
     training = job.training
     if job.privacy.active:
         return PoissonBatches(samples, training.batch_size, random.uniform, has_secrets=is_live)

@@ -83,7 +83,7 @@ class Computation(Protocol):
 
 
 class OneModule:
-    """One peer (n = 1) and any module, also with dropout and BatchNorm, on any device."""
+    """One peer (n = 1), on any device."""
 
     def __init__(
         self,
@@ -154,7 +154,6 @@ class OneModule:
         self._train()
 
     def _train(self) -> None:
-        """Switch to training mode, except for the layers whose statistics are frozen."""
         self._model.train()
         for layer in self._still_layers:
             layer.eval()
@@ -170,7 +169,7 @@ class OneModule:
         return [evaluate(self.module(x), inputs, labels, objective=self._objective, keeps=keeps)]
 
     def state(self) -> dict[str, Tensor]:
-        # `kept` are the module's buffers that are not in x, and so must be saved separately.
+        # `kept` are the module's buffers that are not in x.
         kept = self._layout.kept(self._model)
         return {**self._random.state(), **{f"kept.{k}": v for k, v in kept.items()}}
 
@@ -203,7 +202,7 @@ class OneModule:
 
 
 class ManyPeers:
-    """n peers in one stacked computation, for `is_plain` models, on the model's device."""
+    """n peers with an `is_plain` model, on the model's device."""
 
     def __init__(
         self,

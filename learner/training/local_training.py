@@ -75,8 +75,8 @@ class RunsAhead(Protocol):
 class Correction:
     """What `scaffold` adds in one round. Both tensors are bfloat16 [n, layout.trained]."""
 
-    gradient: Tensor  # added to the gradient of each step, against client drift
-    lookahead: Tensor  # the outer momentum's move; added to the weights once, in the first step
+    gradient: Tensor  # added to the gradient of each step
+    lookahead: Tensor  # added to the weights once, in the first step
 
     @classmethod
     def zeros(cls, peers: int, trained: int) -> Correction:

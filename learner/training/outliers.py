@@ -137,7 +137,7 @@ class BatchGuard:
             self._recent.append(gradient_norm)
             return batch
 
-        # The gradient or the statistics have jumped. Find out what happens without this batch.
+        # The gradient or the statistics have jumped.
         without_batch = self._rehearse(
             first=None, draw=draw, before=before, limit=JUMP * usual_norm
         )
@@ -154,8 +154,7 @@ class BatchGuard:
             if gradient_norm <= JUMP * without_batch.gradient:
                 usual_norm = gradient_norm
             elif with_batch.moment > max(JUMP * without_batch.moment, MIN_SCALE):
-                # The batch would inflate Adam's second moments, and so shrink later steps. Use it,
-                # but scale its gradient down to the usual norm.
+                # The batch would inflate Adam's second moments, and so shrink later steps.
                 batch = replace(batch, gradients=batch.gradients * (usual_norm / gradient_norm))
                 is_limited = True
         # Undo a jump of the statistics if only this batch causes it. That is so if the following

@@ -80,8 +80,8 @@ def of_sequence(
     model: nn.Module, objective: Objective, x: Tensor, y: Tensor, clip: float
 ) -> tuple[dict[str, Tensor], Tensor]:
     """As `of_module`, for an `is_sequence` model."""
-    # Step 1: one forward pass notes each trained layer's (input, output) in `seen`. One backward
-    # pass then gives the slopes of all records.
+    # One forward pass notes each trained layer's (input, output) in `seen`. One backward pass then
+    # gives the slopes of all records.
     layers = _trained_layers(model)
     seen: dict[str, tuple[Tensor, Tensor]] = {}
 
@@ -105,8 +105,8 @@ def of_sequence(
         name: _columns(layers[name], inputs, slope.float())
         for (name, (inputs, _)), slope in zip(seen.items(), slopes, strict=True)
     }
-    # Step 2: the squared norm of each record's gradient, over all layers. a is a layer's input and
-    # z its slope, at each position. With only one position, the gradient itself is not needed.
+    # The squared norm of each record's gradient, over all layers. a is a layer's input and z its
+    # slope, at each position. With only one position, the gradient itself is not needed.
     squares = torch.zeros(len(x), device=x.device)
     record_gradients = {}
     for name, (a, z) in parts.items():
@@ -117,7 +117,6 @@ def of_sequence(
             squares += record_gradients[name].square().sum((1, 2))
         if layers[name].bias is not None:  # its gradient is the slope, summed over the positions
             squares += z.sum(2).square().sum(1)
-    # Step 3: add up the records' gradients, each scaled by its factor.
     factors = _clip_factors(squares, clip)
     sums = {}
     for name, (a, z) in parts.items():

@@ -91,7 +91,7 @@ class Ahead:
 
 
 class Trainer:
-    """Trains the models `x`, float32 [n, d], in place."""
+    """Trains the models `x` in place."""
 
     fails_unchanged = False
 
@@ -237,7 +237,7 @@ class Trainer:
         steps, and all gradients are 0."""
         self._rests = rests
         self.drawn = 0
-        # A resumed round keeps its position and its `sites`. Only a new round sets them.
+        # A resumed round keeps its position and its `sites`.
         if round != self._round:
             if self._next_sites not in (None, self._sites):
                 self._take_sites(self._next_sites)
@@ -261,14 +261,13 @@ class Trainer:
         """Let the caller take the next round's first steps while the exchange is still running.
 
         Yields their number, which leaves at least one step for the round itself. After the block,
-        the models are again as they were sent, and the next `begin` adds the steps' change.
+        the models are again as they were sent.
         """
         steps = min(self._training.delay, self.round_steps - 1)
         trained = self.layout.trained
         sent = self.x.to(CPU, copy=True)
         schedule_step_before = self._schedule_step
         loss_count_before = len(self._losses)
-        # Move the schedule to the start of the next round.
         self._schedule_step = self._round * self.round_steps
         # The lookahead depends on the running exchange, so it comes after these steps.
         self._correction.delay = steps
@@ -417,7 +416,7 @@ class Trainer:
     # State.
 
     def state(self, *, copy: bool = True) -> State:
-        """Everything that later steps depend on: a copy on the CPU, or the tensors themselves."""
+        """Return copies on the CPU, or without `copy` the tensors themselves."""
         # The optimizer has a single parameter, `_parameters`, whose index is 0.
         entries = self._optimizer.state_dict()["state"].get(0, {})
         tensors = {f"optimizer.{key}": v for key, v in entries.items() if isinstance(v, Tensor)}
@@ -487,7 +486,6 @@ class Trainer:
         return gradients
 
     def _draw(self) -> Batch:
-        """Draw each peer's next batch, and return the clipped gradients and the losses on it."""
         drawn = [next(batches) for batches in self._batches]
         gradients, losses = self.compute.gradients_and_losses(self.x, drawn)
         return Batch(clipped(gradients, self._optimizer_settings.clip_norm), losses, len(drawn[0]))
