@@ -5,8 +5,8 @@ as:
 
     python -m learner.programs MODULE:FUNCTION [NICE]
 
-It reads the function's argument, a question, as JSON from standard input. It prints one JSON
-object: the `answer`, or the `kind` and `message` of a mistake that the owner can correct.
+It reads a question as JSON from standard input. It prints one JSON object: the `answer`, or the
+`kind` and `message` of a mistake that the owner can correct.
 
 Rules kept here:
 - whatever else the child prints goes to standard error, also from libraries in C;

@@ -1,4 +1,4 @@
-"""The questions that the daemon and the command line ask a child process (`learner.programs`).
+"""The questions of the daemon and the command line, and the types of their answers.
 
 To add one, write a class here, and a function that takes it and returns the answer. Questions and
 answers travel as JSON, so paths are strings, and a job is its canonical JSON. An answer that goes
@@ -80,7 +80,7 @@ class DownloadBase(Question[None]):
 
     answered_by = "learner.job.bases.answers:download"
 
-    pinned: Table  # the base's pin
+    pinned: Table
     bases_dir: str
 
 

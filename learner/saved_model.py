@@ -41,9 +41,7 @@ from learner.training.objective import Objective
 
 
 def answer(question: SavedModel) -> dict[str, Any]:
-    """Export or evaluate the model. Raises LearnerError, or SchemaError for a job that this version
-    cannot read.
-    """
+    """Raises LearnerError, or SchemaError for a job that this version cannot read."""
     job = job_from_json(question.job, source="the run's job", limit=MAX_WHOLE_JOB_BYTES)
     folder = Path(question.folder)
     saved, warnings = checkpoint.load_newest(folder)
@@ -167,7 +165,7 @@ def _model(job: Job, saved: Checkpoint, meaning: dict[str, Any], bases_dir: str)
                 "put back those with which the run was trained",
             ),
         )
-    # Load the flat vector, "x" [1, d], and then the buffers that are kept outside it.
+    # "x" is the flat vector, [1, d].
     layout.assign(model, saved.tensors["x"][0])
     layout.put_kept(model, model_file.kept_in(saved.tensors, model, layout))
     return model

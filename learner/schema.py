@@ -210,7 +210,6 @@ def _commented_key(field: dataclasses.Field[Any]) -> list[str]:
 
 
 def toml_value(value: Any) -> str:
-    """A value as TOML."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
@@ -234,7 +233,6 @@ def settable(cls: type[Any]) -> list[dataclasses.Field[Any]]:
 
 
 def default_of(field: dataclasses.Field[Any]) -> Any:
-    """The default of a dataclass field."""
     if field.default_factory is not dataclasses.MISSING:
         return field.default_factory()
     return field.default

@@ -118,7 +118,6 @@ def serve(channel: Channel, learner: Learner) -> None:
     def pause(working: Working) -> None:
         """Report progress, and answer other commands. The learner calls this during long work."""
         channel.send(working)
-        # A command that only waits for a script may be abandoned (`_Replaced`).
         answer_until_go_on(is_replaceable=bool(working.no_script))
 
     def answer_until_go_on(*, is_replaceable: bool = False) -> None:

@@ -302,7 +302,7 @@ def _build_module(
 
 
 def _try_out(module: nn.Module, name: str, input_shape: Shape, classes: int) -> None:
-    """Run a forward pass on two records, in evaluation mode so that no statistics change."""
+    """Run a forward pass in evaluation mode so that no statistics change."""
     module.eval()
     try:
         with torch.no_grad():

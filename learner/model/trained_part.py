@@ -57,7 +57,6 @@ def freeze(
     """
     if trained == "all":
         return
-    # The layers are the modules that directly hold parameters.
     layers = [
         module for module in model.modules() if any(True for _ in module.parameters(recurse=False))
     ]
@@ -168,7 +167,6 @@ def pinned_weights(model: nn.Module) -> frozenset[str]:
 
 
 def has_base_with_adapters(model: nn.Module) -> bool:
-    """Whether the model has a base, and that has adapters."""
     return any(ORIGINALS in name and name.endswith(".b") for name in of_base(model))
 
 
@@ -226,7 +224,6 @@ def with_adapters(model: nn.Module, own: Mapping[str, Tensor]) -> dict[str, Tens
 
 
 def effective_state(model: nn.Module) -> dict[str, Tensor]:
-    """Return the effective state, in which each parametrized weight is one tensor."""
     state: dict[str, Tensor] = dict(model.state_dict())
     for name_prefix, layer in _parametrized(model):
         state = _replaced(state, name_prefix, {"weight": layer.weight.detach()})

@@ -1,6 +1,6 @@
 """Converts a module to one flat float32 vector and back.
 
-The vector has up to three regions. In its `Layout`, `trained` counts the `fixed` values too:
+The names under the vector's regions are attributes of its `Layout`:
 
     | trained weights             | fixed weights     | averaged buffers |
     0                             trained - fixed     trained            dimension
@@ -129,7 +129,6 @@ class Layout:
 
     @property
     def has_buffers(self) -> bool:
-        """Whether the vector contains buffers."""
         return self.parameters < len(self.entries)
 
     @cached_property
@@ -139,7 +138,6 @@ class Layout:
 
     @cached_property
     def dimension(self) -> int:
-        """The length d of the flat vector."""
         return sum(entry.values for entry in self.entries)
 
     @property

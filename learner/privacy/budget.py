@@ -32,7 +32,6 @@ MAX_EPSILON = 20.0
 
 
 def not_installed() -> Message:
-    """Say that opacus is missing, and how to get it."""
     remedy = Remedy(install_command("privacy"), page=ASK_OPERATOR)
     return Message("private training needs opacus, which is not installed here", remedy)
 

@@ -114,7 +114,7 @@ class Loans:
                     parts.append(self._shared_part(route, number, next_descriptors))
                 if route in (IN_FRAME, GIVEN) and len(parts[-1]) != number:
                     raise ValueError(f"a part of {len(parts[-1])} bytes instead of {number}")
-            # Each return ends one loan. Without its last view, a segment goes back to its pool.
+            # Each return ends one loan.
             for number in notes.returned:
                 self._lent[number].pop()
                 if not self._lent[number]:
@@ -156,7 +156,7 @@ class Loans:
             descriptors.append(os.dup(segment.descriptor))
             self._known[segment.number] = segment
         if route != SHOWN:
-            # This view keeps the segment out of its pool until the borrower returns it.
+            # This view keeps the segment out of its pool.
             self._lent.setdefault(segment.number, []).append(part)
         return segment.number
 

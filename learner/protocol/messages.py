@@ -202,7 +202,7 @@ Reply = (
 )  # fmt: skip
 Message = Command | Reply
 
-# The commands that are allowed during a pause, because they do not change the state of the round.
+# These commands do not change the state of the round.
 LOOKS = (
     Snapshot,
     Evaluate,

@@ -1,7 +1,6 @@
 """The commands of a round, and their replies.
 
-RunLocal takes the local steps and returns this peer's message, usually its model. The daemon
-exchanges messages with the partners, and then sends Mix.
+RunLocal returns this peer's message, usually its model, and Mix follows the exchange.
 
 With a plan, a message may have only the changes to a reference. Replies name two kinds of these:
 - `reference_digest` identifies the *joint state*, from which a reference follows; '' without one.

@@ -1,8 +1,7 @@
 """Memory that the daemon and its learner share, so that models are not copied between them.
 
 Writing to new pages takes several times as long as writing to used ones, and mapping a segment
-again takes as long as receiving its data. So a pool keeps unused segments mapped, for reuse. It
-lends them to the other process (`loans`).
+again takes as long as receiving its data. So a pool keeps unused segments mapped.
 
 A learner has one pool, and the daemon one for each learner. Together they hold the peer's message,
 one message of each neighbour, and earlier own messages that a partner may still fetch.
@@ -54,7 +53,7 @@ class Lease:
 
 
 class Pool:
-    """Reuses segments for messages: received messages in the daemon, own messages in the learner.
+    """Holds received messages in the daemon, and own messages in the learner.
 
     It never has more segments than were in use at the same time.
     """
@@ -197,6 +196,5 @@ def segment_of(view: memoryview) -> Segment | None:
 
 
 def close_all(descriptors: Sequence[int]) -> None:
-    """Close sent or received descriptors."""
     for descriptor in descriptors:
         os.close(descriptor)

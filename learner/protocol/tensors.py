@@ -80,8 +80,8 @@ def mean_the_same(digests: tuple[str, str], meanings: tuple[str, str]) -> bool:
 
     The arguments are the two models' results of `digest` and of `meaning`.
     """
-    # If a model has no per-fact hashes, only the required facts can be compared. A model without
-    # required facts matches any model.
+    # Without both `meanings`, only the required facts can be compared. A model without required
+    # facts matches any model.
     if not all(meanings):
         return digests[0] == digests[1] or not all(digests)
     # Parse each text into {hash of the name: hash of the value}.
@@ -131,7 +131,6 @@ def differences(here: Tensors, there: Tensors, where: str) -> str:
         if all(frozen_hashes)
         else {frozen.HASHES_PROPERTY}
     )
-    # An optional fact that only one of the models has is no difference.
     skipped_names |= set(filter(_is_optional, here.keys() ^ there.keys()))
     findings = []
     for name in dict.fromkeys([*there, *here]):

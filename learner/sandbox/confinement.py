@@ -44,7 +44,7 @@ DEVICES = ("null", "zero", "full", "random", "urandom", "dri", "kfd", "dxg", "nv
 # This folder has one entry for each thread. It must be writable: NVIDIA's driver names its threads
 # by writing to files in it, and does not start otherwise.
 THREADS = "/proc/self/task"
-# A confined program gets only the environment variables with these names or these prefixes.
+# The environment variables that a confined program needs, by name or by prefix.
 KEPT_VARIABLES = (
     "PATH",
     "PYTHONHOME",

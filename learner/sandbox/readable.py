@@ -1,6 +1,7 @@
 """Finds the files that a confined process must read: system software, modules, and data.
 
-*Secrets* are folders that must stay unreadable, such as those with a peer's keys.
+*Secrets* are folders that must stay unreadable, also inside a readable folder. Those with a peer's
+keys are an example.
 
 Rules kept here:
 - Python finds the same packages as without the sandbox. But people also keep private files in the
@@ -8,8 +9,7 @@ Rules kept here:
   the modules are readable. The names of the other files are visible, because an import lists the
   folder;
 - a symbolic link in a data folder makes its target readable, unless the target is a secret or
-  contains the link;
-- a secret stays unreadable, also if it lies in a readable folder.
+  contains the link.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ def _link_targets(data: Iterable[str]) -> Iterator[str]:
             target = os.path.join(real_folder(parent), name)
             if name in ("", ".", "..") or os.path.islink(target):
                 target = os.path.realpath(target)
-            # Skip a target that contains its link, or a link to ".." would expose the whole parent.
+            # A target that contains its link, such as "..", would expose the whole parent.
             if target in seen or _as_folder(folder).startswith(_as_folder(target)):
                 continue
             seen.add(target)

@@ -220,8 +220,7 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Instruction]]]:
     refuse = _fail(errno.EPERM)
     yield from _for_each_call(MODES_AND_DATES | OTHER_PROCESSES | KERNEL_SERVICES, [refuse])
     yield from _for_each_call(EXTENDED_ATTRIBUTES, [_fail(errno.ENOTSUP)])
-    # `_unless(0, values, refuse)` refuses a call unless its argument 0 is one of the values. Here
-    # that argument must be this process's id, or 0, which also means the caller.
+    # Allow these calls only for this process. The id 0 also means the caller.
     yield from _for_each_call(RESOURCES, [*_unless(0, (0, own_pid), refuse), ALLOW])
     # OpenMP binds its threads to cores by their ids, and ends the process if that fails. The filter
     # cannot tell these ids from those of other processes. So the call is skipped, without an error.
