@@ -111,7 +111,7 @@ class Detector:
             self._judge_alone(now)
 
     def _judge_alone(self, now: float) -> None:
-        """If this peer misses all members, its own accusations are enough: count them again."""
+        """If this peer is alone, count its own accusations again."""
         if self.missed.is_alone:
             own_accusations = self.missed.accusations
             self._keep(own_accusations, now, from_table=False)  # `beat` may have forgotten them
@@ -130,7 +130,6 @@ class Detector:
         )
 
     def is_accused(self, peer: str) -> bool:
-        """Whether any accusation against a member is known."""
         return bool(self._against.get(peer))
 
     def is_refusing(self, peer: str) -> bool:
@@ -181,8 +180,7 @@ class Detector:
                 ):
                     self._refute(accusation_by_author, now)
             else:
-                # Do not copy the other table's conclusion. Store its votes as accusations, and
-                # derive the state here.
+                # Do not copy the other table's conclusion, but derive the state from its votes.
                 if self._keep([_accusation(peer, vote) for vote in votes], now, from_table=True):
                     self._known.outbox.add_fates([fate], source)
                     self._judge(peer, now)
@@ -310,9 +308,7 @@ class Detector:
             self.health.doubted()
 
     def excuse(self, stalled_s: float) -> None:
-        """Compensate for a stall. This process did not run for `stalled_s` and could not receive
-        refutations, so extend the suspicion timeouts by that time.
-        """
+        """This process did not run for `stalled_s`, and so could not receive refutations."""
         self.health.lagged(stalled_s)
         self._extend_timeouts(stalled_s)
 
@@ -364,8 +360,7 @@ class Detector:
         me = self._table.my_id
         observers = self._known.graph.observers(subject)
         stored = self._against.get(subject, {})
-        # A peer that reaches no member cannot wait for a second observer: its own accusation is
-        # enough. So is the only observer's accusation in a network of two members.
+        # A peer that is alone cannot wait for a second observer. Nor can a network of two members.
         is_alone = me in stored and subject in self.missed and self.missed.is_alone
         min_accusers = 1 if is_alone else min(AGREEING, max(1, len(observers)))
         counted = dict(stored) if is_alone else self._counted(subject, observers)
@@ -383,9 +378,7 @@ class Detector:
             self._suspect(subject, counted, len(observers), now, is_alone=is_alone)
 
     def _counted(self, subject: str, observers: frozenset[str]) -> dict[str, Accusation]:
-        """Return the stored accusations against `subject` that count now, by author. Normally, the
-        author must be one of `observers`, the subject's ring neighbours.
-        """
+        """Return the stored accusations against `subject` that count now, by author."""
         stored = self._against.get(subject, {})
         # Against this peer itself, every accusation counts. Other peers may have a different table,
         # in which the author is an observer.
@@ -406,8 +399,8 @@ class Detector:
         observers: frozenset[str],
         min_accusers: int,
     ) -> bool:
-        """Whether the subject's port has refused the dials of a majority of `observers`, its ring
-        neighbours. The refused dials of more distant authors prove nothing.
+        """Whether the subject's port has refused the dials of a majority of `observers`. The
+        refused dials of more distant authors prove nothing.
         """
         refusals = sum(
             self._is_refusal(accusation)
@@ -434,9 +427,7 @@ class Detector:
         *,
         is_alone: bool,
     ) -> None:
-        """Make a member suspect, because enough observers accuse it. Declare it dead if its
-        suspicion timeout has ended.
-        """
+        """Make a member suspect, and declare it dead if its suspicion timeout has ended."""
         began_at = self._timeout_began_at.setdefault(subject, now)
         if self._table.state(subject) is State.ALIVE:
             all_refused = all(map(self._is_refusal, counted.values()))
@@ -487,7 +478,7 @@ class Detector:
     def _declare(
         self, subject: str, counted: dict[str, Accusation], state: State, now: float
     ) -> None:
-        """Enter a member's state into the table. A linked member is not declared dead."""
+        """Enter a member's state into the table."""
         if state is State.DEAD and self._is_linked(subject):
             # The member is alive but has not refuted: the accusations may not have reached it.
             self._judge_at[subject] = now + self._profile.suspicion_longest_s

@@ -149,7 +149,6 @@ class Dialler:
         self._queued_checks[peer] = self._incarnation_and_liveness(peer)
 
     def is_retry(self, target: str) -> bool:
-        """Whether `target` is a seed whose last dial was a retry."""
         return target in self._seeds and self._seeds[target].is_retry
 
     def linked(self, peer: str, target: str, *, is_direct: bool = True) -> None:
@@ -219,7 +218,7 @@ class Dialler:
         return [dial for peer in ready if (dial := self._dial_member(peer, now)) is not None]
 
     def _dials_first(self, peer: str) -> bool:
-        """Whether this peer dials first. A peer counts as hidden if it announces relays."""
+        """A peer counts as hidden if it announces relays."""
         me = self._table.me
         entry = self._table.get(peer)
         i_have_relays = bool(me.relays)
@@ -320,7 +319,7 @@ class Dialler:
         return Dial(peer, addresses, timeout_s)
 
     def _addresses(self, peer: str) -> tuple[str, ...]:
-        """Return a member's addresses, also if the table has dropped it after a long absence."""
+        """Return the addresses of a member, or of a former member."""
         former = self._table.former.get(peer)
         entry = former.member.entry if former is not None else self._table.get(peer)
         return entry.addresses if entry is not None else ()

@@ -62,7 +62,7 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class DialFailed:
-    """A Dial of `target` has failed. `crossed` is true if the cause is that two dials crossed."""
+    """A Dial has failed. `crossed` is true if the cause is that two dials crossed."""
 
     target: str
     outcome: DialOutcome

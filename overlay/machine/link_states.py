@@ -33,8 +33,6 @@ LATE_DECAY = 0.95
 
 @dataclass(slots=True)
 class LinkState:
-    """One link."""
-
     pulse: Pulse  # the timing of its heartbeats
     up_since: float
     dialled: bool = False  # whether this peer has dialled the link
@@ -75,7 +73,6 @@ class Links:
         return len(self._links)
 
     def get(self, peer: str) -> LinkState | None:
-        """The link to a peer, None without one."""
         return self._links.get(peer)
 
     def up(
@@ -108,7 +105,7 @@ class Links:
         link.suspected_at = math.inf
         if beat:
             link.pulse.beat(now)
-            # Keep the longest recent delay. The first heartbeat gives −infinity, and so no delay.
+            # The first heartbeat gives −infinity, and so no delay.
             late_s = now - link.last_beat_at - self._profile.heartbeat_s
             link.last_beat_at = now
             link.late_s = max(late_s, LATE_DECAY * link.late_s)
@@ -147,9 +144,7 @@ class Links:
         self.look_at = -math.inf
 
     def excuse(self, stalled_s: float) -> None:
-        """Compensate for a stall: this process did not run for `stalled_s`, so do not count that
-        time as silence.
-        """
+        """This process did not run for `stalled_s`, so do not count that time as silence."""
         for link in self._links.values():
             link.pulse.last_heard_s += stalled_s
             link.suspected_at += stalled_s
@@ -196,7 +191,6 @@ class Links:
     # Unwanted links.
 
     def guests(self, wanted: frozenset[str]) -> int:
-        """The number of links that are not wanted."""
         return sum(peer not in wanted for peer in self._links)
 
     def drained(self, wanted: frozenset[str], now: float) -> list[str]:

@@ -115,12 +115,11 @@ class Linking:
             self.ask_for_table(peer, now)
 
     def on_link_down(self, event: LinkDown, now: float) -> None:
-        """Remove a link, and schedule the next dial if its peer is still a member."""
         link = self._remove(event.peer, lost=not event.orderly, now=now)
         if link is None:
             return
-        # A link that has ended right after it opened is dialled after a pause, and a lost link at
-        # once. After any other close, `reconcile` decides whether to dial.
+        # A link that has ended right after it opened is dialled after a pause. After any other
+        # orderly close, `reconcile` decides whether to dial.
         if self._table.is_live(event.peer):
             if now - link.up_since < self._profile.heartbeat_s:
                 self._dialler.broken(event.peer, now)
@@ -143,7 +142,7 @@ class Linking:
             self._not_found(target, refused=event.outcome == "refused", now=now)
 
     def _on_seed_failed(self, event: DialFailed, *, is_retry: bool) -> None:
-        """Handle a failed dial of a seed. `is_retry` marks the rare dials of a peer with links."""
+        """`is_retry` marks the rare dials of a peer with links."""
         seed = event.target
         has_answered = event.outcome == "declined"
         # No peer founds a network while a seed does not answer, because that seed may have one.
@@ -248,11 +247,10 @@ class Linking:
             self.send(peer, request)
 
     def send(self, peer: str, *messages: LinkMessage) -> None:
-        """Send messages on the link to a peer."""
         self._effects += [Send(peer, message) for message in messages]
 
     def _close(self, peer: str, reason: str, *, lost: bool, now: float) -> None:
-        """Close a link. `lost` is true if it has failed, and false if it is no longer wanted."""
+        """`lost` is true if the link has failed, and false if it is no longer wanted."""
         self._effects.append(CloseLink(peer, reason))
         self._remove(peer, lost=lost, now=now)
 

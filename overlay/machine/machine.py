@@ -188,11 +188,10 @@ class OverlayMachine:
         return self._founding.says(now)
 
     def wake_at(self) -> float:
-        """The latest time at which the driver must send the next `Wake`."""
         return self._wake_at
 
     def handle(self, event: Event, now: float) -> list[Effect]:
-        """Process one event. The driver must perform the returned effects in order."""
+        """The driver must perform the returned effects in order."""
         # If this call comes later than the planned wake-up, this process may have been stalled.
         if now >= self._wake_at:
             self._excuse_stall(now - self._wake_at)
@@ -306,7 +305,6 @@ class OverlayMachine:
     # Events.
 
     def _on_received(self, peer: str, message: LinkMessage, now: float) -> None:
-        """Handle a neighbour's message. Any message shows that the neighbour is alive."""
         link = self._links.get(peer)
         if link is None:
             return
@@ -331,7 +329,7 @@ class OverlayMachine:
                 assert_never(message)
 
     def _on_page(self, peer: str, page: SyncPage, now: float) -> None:
-        """Merge a message with a part of a neighbour's member table."""
+        """Merge a part of a neighbour's member table."""
         disputes = self._detector.disputes
         live = self._anti_entropy.learn(page, peer, now)
         # A member that is live in the neighbour's table and dead in this peer's is in dispute.
@@ -384,7 +382,6 @@ class OverlayMachine:
     # Time.
 
     def _finish(self, now: float) -> list[Effect]:
-        """The steps after every event: timers, sending news, dials. Returns all effects."""
         self._detector.run(now)
         if now >= min(self._wake_at, self._next_heartbeat_at, self._links.look_at):
             self._run_timers(now)
@@ -410,7 +407,6 @@ class OverlayMachine:
                 self._linking.on_silence(peer, now)
 
     def _beat(self, now: float) -> None:
-        """Do the work of one heartbeat interval, and send a heartbeat on each link."""
         self._next_heartbeat_at = now + self._profile.heartbeat_s
         self._last_heartbeat_at = now
         self._known.forget(now)  # the members that have been absent for a day
@@ -434,7 +430,6 @@ class OverlayMachine:
             self._linking.send(peer, news)
 
     def _next_wake(self, now: float) -> float:
-        """Return the earliest time at which any part of the machine has work to do."""
         at = min(self._next_heartbeat_at, self._links.wake_at(now), self._known.outbox.due_at())
         at = min(at, self._detector.wake_at())
         if not self.table.has_left:  # a peer that has left neither dials nor closes unwanted links

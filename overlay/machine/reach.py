@@ -74,7 +74,7 @@ class Reach:
         )
         # Whether this peer forwards connections for others.
         self.passes_on = is_active
-        # Whether at least half of the observers cannot dial this peer; None until one has tried.
+        # None until an observer has tried to dial this peer.
         self.is_hidden: bool | None = None
         self._known = known  # announces changes of this peer's entry, and reports to the user
         self._table = known.table
@@ -118,9 +118,7 @@ class Reach:
     def ways_to(
         self, target: str, addresses: tuple[str, ...], *, with_relays: bool = True
     ) -> Iterator[str]:
-        """Yield the addresses to dial, in order, for a member that announces `addresses`. If the
-        member announces relays, they are tried first. Otherwise its own addresses come first.
-        """
+        """Yield the addresses to dial, in order, for a member that announces `addresses`."""
         own = [address for address in addresses if not is_relayed(address)]
         announces_relays = len(own) < len(addresses)
         if not announces_relays:
@@ -213,7 +211,7 @@ class Reach:
             self.is_hidden = 2 * len(connected) <= len(tried)
 
     def _announce_relays(self, now: float) -> None:
-        """Bring the relays in this peer's entry up to date. A peer that is not hidden has none."""
+        """Bring the relays in this peer's entry up to date."""
         if self.is_hidden is None:
             return
         me = self._table.me

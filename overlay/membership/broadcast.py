@@ -36,8 +36,9 @@ MAX_DELAY = 4
 # then one per ENTRY_INTERVAL_S.
 ENTRY_BURST = 10
 ENTRY_INTERVAL_S = 1.0
-# All estimates of sizes are a few bytes too high, which leaves room for a message's header. An
-# accusation is larger than a vote, because it also has the id of the accused member.
+# All sizes of encoded items are estimates. They are a few bytes too high, which leaves room for a
+# message's header. An accusation is larger than a vote, because it also has the id of the accused
+# member.
 VOTE_BYTES = 136
 ACCUSATION_BYTES = 190
 
@@ -88,11 +89,9 @@ class Outbox:
             sources[peer] = "" if peer in entries else source
 
     def add_accusations(self, accusations: list[Accusation], source: str) -> None:
-        """Queue accusations."""
         self._accusations.append((accusations, source))
 
     def add_revocation(self, revocation: Revocation, source: str) -> None:
-        """Queue a revocation."""
         self._revocations.append((revocation, source))
 
     def flush(self, links: Iterable[str], now: float) -> list[tuple[str, News | Revoked]]:
@@ -202,7 +201,6 @@ def _split(
 
 
 def entry_bytes(entry: MemberEntry) -> int:
-    """The estimated size of an encoded entry."""
     # The constants cover the encoding's overhead: 3 bytes for each string, and 24 for the rest.
     addresses = sum(len(address.encode()) + 3 for address in entry.addresses)
     proof = sum(len(certificate) + 3 for certificate in entry.chain) + len(entry.signature) + 3
@@ -210,7 +208,6 @@ def entry_bytes(entry: MemberEntry) -> int:
 
 
 def fate_bytes(fate: Fate) -> int:
-    """The estimated size of an encoded fate."""
     return len(fate.peer_id) + 24 + VOTE_BYTES * len(fate.votes)
 
 
@@ -221,7 +218,7 @@ def revocation_pages(revocations: Iterable[Revocation]) -> list[Revoked]:
 
 
 def _revocation_bytes(revocation: Revocation) -> int:
-    """The estimated size of an encoded revocation; 160 covers its ids, times and overhead."""
+    """The constant 160 covers the ids, the times and the encoding's overhead."""
     proof = sum(len(certificate) + 3 for certificate in revocation.chain)
     proof += entry_bytes(revocation.subject) if revocation.subject else 0
     proof += len(revocation.consent)

@@ -93,7 +93,6 @@ class Neighbourhood:
 
     @property
     def main(self) -> JobGraph:
-        """The graph of the network's first job."""
         return self._graphs[MAIN]
 
     def graph(self, job: str) -> JobGraph:
@@ -185,7 +184,6 @@ class Neighbourhood:
 
     @property
     def me(self) -> str:
-        """This peer's id."""
         return self._table.my_id
 
     def members(self) -> list[str]:
@@ -217,7 +215,7 @@ class Neighbourhood:
         return self.main.exact
 
     def _build_rings(self, network_id: str) -> Rings:
-        """Build the rings of all members in the table, as many rings as any job needs."""
+        """Build as many rings as any job needs."""
         choices = self._choice, *(choice for choice, _ in self._added_jobs.values())
         rings = Rings(network_id, max(MEMBERSHIP_RINGS, *(choice.rings for choice in choices)))
         for entry in self._table.entries():
@@ -225,8 +223,6 @@ class Neighbourhood:
         return rings
 
     def _make_graphs(self) -> None:
-        """Build the graphs of all jobs. Each selects its members by a function (`IsMember`)."""
-
         def participants_among(members: frozenset[str]) -> IsMember:
             return lambda peer: peer in members and self._table.is_participant(peer)
 

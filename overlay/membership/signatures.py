@@ -3,8 +3,6 @@
 Each is signed by its author for one network (`overlay.identity.keys`), so a peer that forwards it
 cannot change it. Every peer verifies a signature before forwarding it. So the neighbour that sends
 a forgery is always the one to blame.
-
-`NoSigner` is for networks without encryption, and for simulations.
 """
 
 from __future__ import annotations
@@ -93,7 +91,7 @@ class Signer(Protocol):
 
 
 class NoSigner:
-    """Makes empty signatures, and accepts unsigned messages."""
+    """The `Signer` for networks without encryption, and for simulations."""
 
     authority = b""
 

@@ -48,7 +48,6 @@ class Change(NamedTuple):
 
     @property
     def is_live(self) -> bool:
-        """Whether the member is now alive or suspect."""
         return self.state in _LIVE
 
     @property
@@ -148,7 +147,7 @@ class Membership:
 
     @property
     def live_count(self) -> int:
-        """How many members are alive or suspect, this peer included."""
+        """How many members are live, this peer included."""
         return len(self._entries) - len(self._not_live_since)
 
     def get(self, peer: str) -> MemberEntry | None:
@@ -167,11 +166,9 @@ class Membership:
         return State.ALIVE if peer in self._entries else None
 
     def is_live(self, peer: str) -> bool:
-        """Whether a peer is a live member."""
         return peer in self._entries and peer not in self._not_live_since
 
     def is_participant(self, peer: str) -> bool:
-        """Whether a peer is a live member and not relay-only."""
         return self.is_live(peer) and peer not in self.relays
 
     def live_entry(self, peer: str) -> MemberEntry | None:
@@ -187,7 +184,7 @@ class Membership:
         return [Member(entry, self._state_of(entry.peer_id)) for entry in self.entries()]
 
     def live(self) -> list[MemberEntry]:
-        """The alive and suspect members, this peer included, in the order of the peer ids."""
+        """The live members, this peer included, in the order of the peer ids."""
         return [entry for entry in self.entries() if entry.peer_id not in self._not_live_since]
 
     def live_ids(self) -> Iterator[str]:
@@ -226,7 +223,6 @@ class Membership:
         incarnation = self._entries[peer].incarnation
         signed = self._testimonies.get(peer)
         if signed is None or signed.incarnation != incarnation:
-            # The vote reports silence, not a refused dial.
             signature = self._signer.accusation(peer, incarnation, refused=False)
             votes = (Vote(self.my_id, incarnation, refused=False, signature=signature), *fate.votes)
             # Only the member itself can sign a leave, so a leave is passed on as a death.
@@ -239,7 +235,7 @@ class Membership:
         return next((p for p in self.live_ids() if address in self._entries[p].addresses), None)
 
     def clients(self) -> set[str]:
-        """The members whose entries say that they are reached through this peer."""
+        """The members whose entries name this peer as a relay."""
         through_me = RELAYED + self.my_id
         return {peer for peer, entry in self._entries.items() if through_me in entry.addresses}
 
@@ -268,7 +264,7 @@ class Membership:
         return held is None or entry.incarnation > held.incarnation or self._revives(held, entry)
 
     def merge(self, entry: MemberEntry, now: float) -> Change | None:
-        """Merge an entry into the table. Returns None if nothing changes."""
+        """Returns None if nothing changes."""
         peer = entry.peer_id
         held = self._entries.get(peer)
         if held is entry:
@@ -302,7 +298,7 @@ class Membership:
         return Change(entry, self._state_of(peer), before)
 
     def judge(self, fate: Fate, now: float) -> Change | None:
-        """Apply a fate to the table. Returns None if it is not new or the member is unknown."""
+        """Returns None if the fate is not new or the member is unknown."""
         peer = fate.peer_id
         entry = self._entries.get(peer)
         # A fate with a lower incarnation than the member's entry has been refuted already.
@@ -472,7 +468,6 @@ class Membership:
         return True
 
     def _revives(self, held: MemberEntry, entry: MemberEntry) -> bool:
-        """Whether `entry` brings back an absent member whose `held` certificate has expired."""
         return held.peer_id in self._not_live_since and self._is_renewed(held, entry)
 
     def _is_renewed(self, held: MemberEntry, entry: MemberEntry) -> bool:
@@ -504,7 +499,7 @@ class Membership:
         return self._renew(min(incarnation + by, MAX_HEARD_INCARNATION))
 
     def _renew(self, incarnation: int, **changes: Any) -> Change:
-        """Sign and store a new entry of this peer, with this incarnation and changed fields."""
+        """Sign and store a new entry of this peer."""
         self._toggle_in_digest(self.me)
         changed = msgspec.structs.replace(self.me, incarnation=incarnation, **changes)
         me = self._signer.entry(changed)

@@ -115,7 +115,7 @@ def _fates(fates: tuple[Fate, ...], signer: Signer, known: _Known) -> tuple[Fate
 
 
 def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
-    """Verify one fate. Returns it with only its valid votes, or None to drop it. Raises Forged."""
+    """Return the fate with only its valid votes, or None to drop it. Raises Forged."""
     # The table has this death or departure already, so it is kept without a check.
     if not fate.is_live and known.table.fates.get(fate.peer_id) == fate:
         return fate

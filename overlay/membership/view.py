@@ -125,7 +125,6 @@ class Knowledge:
         return excluded_peers
 
     def leave(self, now: float) -> None:
-        """Announce that this peer leaves."""
         self.outbox.add_fates([self.table.leave(now)], source="")
         self.report("member.left", self.table.my_id)
 
@@ -147,7 +146,6 @@ class Knowledge:
         self._follow([change], now)
 
     def _follow(self, changes: list[Change], now: float) -> None:
-        """Pass changes of the table to the graphs and the listener, and report new states."""
         self.graph.follow(changes)
         self._listener(changes, now)
         for change in changes:
