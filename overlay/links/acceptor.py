@@ -57,8 +57,6 @@ log = logging.getLogger("gossipd.overlay")
 
 
 class Acceptor:
-    """Serves incoming connections."""
-
     def __init__(self, links: LiveLinks, registrar: Registrar | None) -> None:
         """`registrar` enrols new members; None in a network without certificates."""
         self._links = links
@@ -75,7 +73,7 @@ class Acceptor:
             await trio.aclose_forcefully(stream)  # this host connects too often
             return
         scope = trio.CancelScope(deadline=trio.current_time() + HANDSHAKE_S)
-        # Take a slot. If the slots run out, `_admission` may cancel this connection.
+        # If the slots run out, `_admission` may cancel this connection.
         pending = self._admission.add(remote_host(stream), scope.cancel)
         try:
             with scope:
@@ -99,9 +97,7 @@ class Acceptor:
         pending: Pending,
         way: Way,
     ) -> None:
-        """Perform the TLS and websocket handshakes, and run the handler of the requested path.
-        `scope` has the handshake's deadline, and `pending` is the connection's slot.
-        """
+        """`scope` has the handshake's deadline, and `pending` is the connection's slot."""
 
         # The handler of each path calls this once it has accepted the caller.
         def handshake_done() -> None:

@@ -147,7 +147,7 @@ async def adopt(tcp: Tcp, code: RelayCode, offer: Callable[[Ed25519PublicKey], A
 
 
 async def _send(server: PeerStream, address: str, message: Adopt) -> None:
-    """Send the offer (step 3), and read the relay's answer (step 4)."""
+    """The issuer's part of steps 3 and 4."""
     async with open_client(
         server.stream, host=host_of(address), path=ADOPT_PATH, max_message_bytes=MAX_ENROL_BYTES
     ) as socket:
@@ -224,9 +224,7 @@ class Candidate:
             self.adopted.set()
 
     def _check(self, chain: Chain, authority: bytes) -> None:
-        """Raise Denied unless `chain` is a valid relay's certificate for this relay's key, issued
-        under `authority`.
-        """
+        """Raise Denied unless `chain` certifies this peer as a relay under `authority`."""
         try:
             authority_key(authority)  # called only to check the authority's own certificate
             certified = check_chain(chain, authority, time.time())

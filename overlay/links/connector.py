@@ -91,8 +91,6 @@ class Declined(Exception):
 
 
 class Connector:
-    """Performs the machine's dials."""
-
     def __init__(self, links: LiveLinks) -> None:
         self.failures: dict[str, DialFailure] = {}  # by target, until a dial of it succeeds
         self._links = links
@@ -220,7 +218,6 @@ class Connector:
             raise TimeoutError(f"no answer from {address}")
 
     def _check_penalty(self, peer: str) -> None:
-        """Raises Declined if the peer has a penalty because it exceeded a limit."""
         if wait_s := self._links.penalty_s(peer):
             reason = f"it exceeded a limit of this peer, which refuses it for {wait_s} s"
             raise Declined(Refuse("busy", reason))
@@ -262,7 +259,6 @@ class Connector:
         return answer, link_id
 
     async def _send_hello(self, hello: Hello, target: str, socket: WebSocket) -> object:
-        """Send the hello, and return the decoded answer."""
         forced_version = FIRST_VERSION if target in self._hung_up else None
         self._hung_up.discard(target)
         try:

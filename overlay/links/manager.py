@@ -175,7 +175,6 @@ class LiveLinks:
         return [way for peer in issuers for way in self.ways_to(peer)]
 
     def remove(self, peer: str) -> Link | None:
-        """Remove the link to a peer from the live links, and return it."""
         self.without_relays.pop(peer, None)
         return self.by_peer.pop(peer, None)
 
@@ -320,8 +319,8 @@ class LiveLinks:
                 self.drop_misbehaving(link, str(error))
 
     def _handle_message(self, link: Link, data: bytes) -> None:
-        """Decode one message, count it against the rate limits, and pass it on. Raises WireError
-        for a malformed message or an exceeded limit, and Forged for a wrong signature.
+        """Raises WireError for a malformed message or an exceeded limit, and Forged for a wrong
+        signature.
         """
         message = CONTROL.decode(data)
         if isinstance(message, (Hello, Welcome, Refuse)):
@@ -353,8 +352,7 @@ class LiveLinks:
                 self.step(Received(link.peer, verified))
 
     def drop_misbehaving(self, link: Link, reason: str) -> None:
-        """End the link of a peer that broke the protocol or exceeded a limit, tell it the reason,
-        and refuse it for a while."""
+        """End the link of a peer that broke the protocol or exceeded a limit."""
         if self.by_peer.get(link.peer) is not link:  # it is already closing, or replaced
             link.scope.cancel()
             return
@@ -364,7 +362,6 @@ class LiveLinks:
         self._drop(link, reason)
 
     def _drop(self, link: Link, reason: str) -> None:
-        """Close a link with a reason for the other peer, and tell the machine that it is down."""
         self.remove(link.peer)
         link.close(reason)
         self.step(LinkDown(link.peer, orderly=False))

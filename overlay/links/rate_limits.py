@@ -160,7 +160,6 @@ class RateTable:
         self._rates: dict[str, PeerRates] = {}
 
     def of(self, peer: str) -> PeerRates:
-        """The peer's token buckets, which its earlier links used too."""
         rates = self._rates.pop(peer, None) or PeerRates(self._limits.allowances)
         self._rates[peer] = rates  # the order is from least to most recently used
         if len(self._rates) > self._limits.peers:

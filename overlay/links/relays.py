@@ -6,8 +6,6 @@ link (`Ring`). The target dials the relay (`Pick`), and the relay joins the two 
 then on, the relay only copies bytes. The caller and the target start TLS with each other, and open
 a link as on any other connection.
 
-The names are those of a telephone call:
-
     caller            relay            target
       | -- Call -->     |                |
       |                 | -- Ring -->    |    on their existing link, with a random token
@@ -212,9 +210,7 @@ async def _pick(pick: Pick, socket: WebSocket) -> trio.abc.Stream:
 
 
 async def _meet(message: Call | Pick, socket: WebSocket) -> trio.abc.Stream | None:
-    """Punch a hole: learn the other peer's public address from the relay, and dial it while it
-    dials this peer. Returns None if both peers are behind the same router.
-    """
+    """Punch a hole. Returns None if both peers are behind the same router."""
     # The punching dial must leave from the same local port as this connection, because the relay
     # tells the other peer the public port that it sees here.
     share_port(socket.stream)
@@ -305,7 +301,7 @@ class Relay:
         return self._callers.total()
 
     def on_ring(self, relay: str, ring: Ring) -> None:
-        """Queue a ring, by which the neighbour `relay` says that a member calls this peer."""
+        """Queue a ring from the neighbour `relay`."""
         if self._answering >= MAX_RINGS:
             log.debug("a call through %s is ignored: too many", short(relay))
             return
@@ -398,9 +394,6 @@ class Relay:
     async def _serve_caller(
         self, socket: WebSocket, call: Call, caller: str, handshake_done: Callable[[], None]
     ) -> None:
-        """Ring the target of a call. Then join the two connections until one of them ends or, for
-        hole punching, only tell each peer the other's address.
-        """
         if reason := self._refusal(call.target, caller):
             await socket.send(RELAY.encode(Busy(reason)))
             return

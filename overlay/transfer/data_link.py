@@ -104,8 +104,6 @@ def speed(count: int, began: float) -> float | None:
 
 
 class DataLink:
-    """One data websocket, for fetches and uploads."""
-
     def __init__(
         self,
         socket: DataSocket,
@@ -163,11 +161,9 @@ class DataLink:
         return self._protocol_error
 
     def round_trip_s(self) -> float | None:
-        """Return the connection's round-trip time in seconds; see `DataSocket`."""
         return self._socket.round_trip_s()
 
     def end(self) -> None:
-        """End the link."""
         self._cancel_scope.cancel()
 
     async def _write(self) -> None:
@@ -176,7 +172,7 @@ class DataLink:
         self.end()
 
     async def _read(self, nursery: trio.Nursery) -> None:
-        """Read and handle messages until ConnectionLost or WireError is raised."""
+        """Runs until ConnectionLost or WireError is raised."""
         while True:
             # None means that there is no message to decode, but data of chunks or a ping may have
             # arrived.

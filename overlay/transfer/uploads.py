@@ -77,12 +77,10 @@ class Upload:
         return len(self._data) > CHUNK_BYTES and bool(self._offsets)
 
     def decline(self, reason: str) -> None:
-        """Answer that there is no blob."""
         self._answer = Decline(self.want.request, reason[:200])
         self._is_answered = True
 
     def offer(self, offer: Offer, data: memoryview) -> None:
-        """Answer with a blob."""
         want = self.want
         self._answer = offer
         self._data = data
@@ -128,8 +126,6 @@ class Upload:
 
 
 class Sender:
-    """Sends all messages of one data link."""
-
     def __init__(self, socket: DataSocket) -> None:
         self._socket = socket
         self._fetch_messages: deque[bytes] = deque()
@@ -155,7 +151,7 @@ class Sender:
         self._rotation.pop(upload, None)
 
     def wake(self) -> None:
-        """Wake the sending task. It also sends the socket's own answers, such as pongs."""
+        """The sending task also sends the socket's own answers, such as pongs."""
         self._has_work.set()
 
     async def run(self, on_sent: Callable[[Upload], None]) -> None:

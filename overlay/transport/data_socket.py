@@ -273,7 +273,6 @@ class DataSocket:
         self._must_wake_caller = True
 
     def _on_control(self, opcode: int, payload: bytearray) -> None:
-        """Handle a close, ping or pong frame."""
         self._idle_frames += 1
         if opcode == CLOSE:
             # The payload of a close frame is a status code of two bytes, followed by the reason.
@@ -397,7 +396,6 @@ def _do_nothing() -> None:
 
 @contextmanager
 def _as_connection_lost() -> Iterator[None]:
-    """Raises ConnectionLost for all errors of a broken connection."""
     try:
         yield
     except (OSError, trio.BrokenResourceError, trio.ClosedResourceError) as error:

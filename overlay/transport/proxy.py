@@ -117,7 +117,7 @@ _proxy_state = trio.lowlevel.RunVar[_ProxyState]("proxy")
 
 
 def _state() -> _ProxyState:
-    """Return the state of this `trio.run`, and create it at the first call."""
+    """Return the state of this `trio.run`."""
     state = _proxy_state.get(_ProxyState())
     _proxy_state.set(state)
     return state
@@ -146,7 +146,7 @@ async def open_stream(host: str, port: int) -> trio.abc.Stream:
                 return await trio.open_tcp_stream(host, port)
             except OSError as error:
                 direct_error = error
-    # Now try the proxy. If that fails too, the next call begins with a direct attempt again.
+    # If the proxy fails too, the next call begins with a direct attempt again.
     state.proxied_targets.discard((host, port))
     try:
         stream = await connect_through(proxy, host, port)

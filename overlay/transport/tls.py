@@ -58,7 +58,7 @@ def contexts(key_file: Path, chain_file: Path, authority: bytes) -> Contexts:
         context.load_cert_chain(chain_file, key_file)
     pair.server.verify_mode = ssl.CERT_OPTIONAL  # for enrolment
     pair.client.verify_mode = ssl.CERT_REQUIRED
-    pair.server.num_tickets = 0  # without TLS session tickets, no session is resumed
+    pair.server.num_tickets = 0  # so that no session is resumed
     return pair
 
 

@@ -62,8 +62,8 @@ class TlsStream(trio.abc.Stream):
         self._has_ended = False  # the other end has closed the connection
 
     async def do_handshake(self) -> None:
-        """Perform the TLS handshake. Raises trio.BrokenResourceError if it fails, after sending the
-        other end the TLS alert, if there is one.
+        """Raises trio.BrokenResourceError if the handshake fails, after sending the other end the
+        TLS alert, if there is one.
         """
         while True:
             try:
@@ -120,7 +120,7 @@ class TlsStream(trio.abc.Stream):
         return b"".join(parts)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Send everything. Raises trio.BrokenResourceError."""
+        """Raises trio.BrokenResourceError."""
         # Save the lock's checkpoint if the inner stream's `send_all` will have one anyway.
         if data and not self._sending.locked():
             await trio.lowlevel.checkpoint_if_cancelled()

@@ -243,12 +243,11 @@ class WebSocket:
 
     @property
     def bytes_sent(self) -> int:
-        """Bytes written to the stream, including frames and handshake."""
+        """Like `bytes_received`, this includes the frames and the handshake."""
         return self._stream.bytes_sent
 
     @property
     def bytes_received(self) -> int:
-        """Bytes read from the stream."""
         return self._stream.bytes_received
 
     def _lost(self, error: Exception) -> ConnectionLost:
@@ -416,7 +415,7 @@ class WatchedStream(trio.abc.Stream):
         return data
 
     def message_taken(self) -> None:
-        """Note that a complete message was read, which resets the count of pending bytes."""
+        """Reset the count of pending bytes."""
         self._bytes_at_last_message = self.bytes_received
 
     async def aclose(self) -> None:
@@ -491,8 +490,8 @@ def _unwrap(error: BaseException) -> BaseException:
 
 
 def _keep_alive(stream: trio.SocketStream) -> None:
-    """Turn on TCP keep-alive, so that the kernel closes an idle connection whose other side is
-    gone. The module `nonblocking` handles connections that have unacknowledged data.
+    """Make the kernel close an idle connection whose other side is gone. The module `nonblocking`
+    handles connections that have unacknowledged data.
     """
     sockets.keep_alive(
         stream, quiet_s=QUIET_S, interval_s=PROBE_INTERVAL_S, probes=KEEP_ALIVE_PROBES
