@@ -49,7 +49,6 @@ CONTAINERS = ("docker", "br-", "veth", "virbr", "cni", "flannel", "cali", "lxc",
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a host name or IP address is a loopback address."""
     try:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -113,7 +112,6 @@ def is_relayed(address: str) -> bool:
 
 
 def way_of(address: str) -> Way:
-    """Return whether an address gives a direct, a hole-punched or a relayed connection."""
     if is_relayed(address):
         return "relayed"
     return "punched" if address.startswith(PUNCHED) else "direct"
@@ -153,7 +151,7 @@ def announced_addresses(listens: str, towards: Iterable[str] = ()) -> tuple[str,
 
 
 def is_private(host: str) -> bool:
-    """Return whether `host` is an IP address of a private network. A host name gives False."""
+    """Return whether `host` is an IP address in PRIVATE. A host name gives False."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:

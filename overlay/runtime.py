@@ -126,7 +126,6 @@ class Overlay:
 
     @property
     def my_id(self) -> str:
-        """This peer's id."""
         return self._machine.table.my_id
 
     @property
@@ -352,7 +351,6 @@ class Overlay:
     # The machine.
 
     def step(self, event: Event) -> None:
-        """Pass an event to the machine and perform the effects."""
         self._perform(self._machine.handle(event, trio.current_time()))
 
     def _perform(self, effects: list[Effect]) -> None:
@@ -368,7 +366,7 @@ class Overlay:
                 case CloseLink():
                     if (link := self._live.remove(effect.peer)) is not None:
                         link.close(effect.reason)
-                case Found():  # this peer is to be the founder
+                case Found():
                     log.info("no reachable peer has a network: founding a new one")
                     self._live.adopt(new_id())
                 case Report() if self._is_other_relay(effect.data.get("peer", "")):
@@ -395,8 +393,7 @@ class Overlay:
     async def run(
         self, network: Network, listen: str, *, task_status: trio.TaskStatus[str]
     ) -> None:
-        """Accept connections, run the machine's timer, and end links whose certificates expire.
-        Runs forever."""
+        """Run the overlay's tasks forever."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._live.watch_certificates)
             nursery.start_soon(self._run_timers)

@@ -176,7 +176,7 @@ async def _reach_issuer(tcp: Tcp, address: str, context: ssl.SSLContext) -> Peer
         return member
     try:
         stream = await _ask_to_forward(member, address)
-    except ConnectionLost:  # a member before protocol version 20: it gets the secret itself
+    except ConnectionLost:  # a member before protocol version 20
         server = await connect(tcp, address, context)
         is_trusted = not read_chain((server.certificate,)).is_relay
     else:

@@ -170,5 +170,4 @@ ENROL = Codec(
 
 
 def refusal(error: Denied) -> bytes:
-    """Encode the message that reports a refusal to the other side."""
     return ENROL.encode(Refused(error.kind, str(error)[:500]))

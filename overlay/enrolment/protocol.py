@@ -1,4 +1,4 @@
-"""The enrolment protocol: exchanges a ticket for a certificate, and renews certificates.
+"""The member's and the client's side of enrolment.
 
 The protocol uses a websocket with its own request path. The new peer verifies the member
 (`dialling`), and sends the ticket's secret with a certificate signing request. The answer is the
@@ -146,8 +146,7 @@ async def _grant(message: object, registrar: Registrar, client: PeerStream) -> C
                 try:
                     return await registrar.admit(message.secret, read_request(message.request))
                 except Denied as error:
-                    # Pass on only a new peer's request, and only if an issuer may know the ticket
-                    # or have the role that this member lacks.
+                    # An issuer may know the ticket, or have the role that this member lacks.
                     if client.certificate or error.kind not in ("unknown", "role"):
                         raise
                 return await registrar.ask_issuers(message)

@@ -180,8 +180,7 @@ def founded_at(authority: bytes) -> float:
 
 
 def authority_key(authority: bytes) -> bytes:
-    """The raw public key, 32 bytes, of an authority's certificate (DER), whose hash is the
-    network's id. Raises BadCertificate."""
+    """The raw public key, 32 bytes, of an authority's certificate (DER). Raises BadCertificate."""
     certificate = _parsed(authority)
     try:
         key = certificate.public_key()
@@ -213,7 +212,6 @@ def _verified(chain: Chain, authority: bytes) -> Certified:
     members' certificates arrive again and again.
     """
     parsed = _parsed_chain(chain)
-    # Each certificate must be signed by the next one in the chain, and the last by the authority.
     for below, above in zip(parsed, (*parsed[1:], _load(authority)), strict=True):
         try:
             below.verify_directly_issued_by(above)
@@ -228,7 +226,6 @@ def _verified(chain: Chain, authority: bytes) -> Certified:
 
 
 def _contents_or_malformed(parsed: tuple[x509.Certificate, ...]) -> Certified:
-    """Like `_contents_of`, but turn the library's errors into BadCertificate."""
     try:
         return _contents_of(parsed)
     except BadCertificate:
@@ -262,7 +259,6 @@ def _contents_of(parsed: tuple[x509.Certificate, ...]) -> Certified:
         peer_id=key_id(key),
         public_key=public_bytes(key),
         role=role,
-        # A chain is valid while all its certificates are valid.
         begins_at=max(certificate.not_valid_before_utc.timestamp() for certificate in parsed),
         expires_at=min(certificate.not_valid_after_utc.timestamp() for certificate in parsed),
         issuers=tuple(issuers),
@@ -330,7 +326,7 @@ def _build(
     *,
     path_length: int | None,
 ) -> bytes:
-    """Build and sign a certificate (DER). With `path_length` None, it may not issue others."""
+    """Build and sign a certificate (DER)."""
     may_issue = path_length is not None
     usage = x509.KeyUsage(
         digital_signature=True,

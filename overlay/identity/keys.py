@@ -49,7 +49,6 @@ def public_bytes(key: Ed25519PrivateKey | Ed25519PublicKey) -> bytes:
 
 
 def key_id(key: Ed25519PrivateKey | Ed25519PublicKey) -> str:
-    """The id that belongs to a key."""
     return id_of_key(public_bytes(key))
 
 

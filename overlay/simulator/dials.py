@@ -161,8 +161,9 @@ class Dials:
     def _on_hello(
         self, peer: SimulatedPeer, other: SimulatedPeer, dial: Dial, return_s: float, relay: str
     ) -> None:
-        """The hello of `peer` arrives at `other`. `return_s` is the time that the answer will take.
-        `relay` is an id, or '' for a direct link."""
+        """`return_s` is the time that the answer will take. `relay` is an id, or '' for a direct
+        link.
+        """
         network = self._network
         if not peer.running:
             return
@@ -172,8 +173,8 @@ class Dials:
         if other.stopped or network.is_cut(peer.id, other.id):
             self._fail(peer, dial, dial.timeout_s, "unreachable")
             return
-        # `other` decides on the hello. If it accepts, its end of the link is up at once, and the
-        # dialling end when the welcome arrives.
+        # If `other` accepts, its end of the link is up at once, and the dialling end when the
+        # welcome arrives.
         dialling = peer.machine
         accepting = other.machine
         hello = make_hello(
@@ -226,7 +227,6 @@ class Dials:
         dial: Dial,
         welcome: Welcome,
     ) -> None:
-        """The welcome arrives at `peer`."""
         network = self._network
         # The connection may have been closed, replaced or cut while the welcome was on its way.
         if other.connections.get(peer.id) is not connection or network.is_cut(peer.id, other.id):

@@ -233,7 +233,6 @@ class History:
         return f"{cut} for {outage_s / 86400:.1f} days"
 
     def _mend(self) -> str:
-        """End all cuts, and resume all stopped members."""
         self.network.heal()
         for number in self._running():
             self.network.resume(number)
@@ -251,7 +250,6 @@ class History:
         return f"{count} come and go"
 
     def _stop(self) -> str:
-        """Suspend some processes, as SIGSTOP does."""
         numbers = self._draw_some(self._running(), spare=1)
         for number in numbers:
             self.network.stop(number)

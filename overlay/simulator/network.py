@@ -256,7 +256,7 @@ class SimulatedNetwork(Timeline):
         table: Membership | None,
         rings: Rings | None,
     ) -> SimulatedPeer:
-        """Create and register a simulated process. Only `settle` passes `table` and `rings`."""
+        """Only `settle` passes `table` and `rings`."""
         machine = OverlayMachine(
             entry,
             network_id=network_id,
@@ -343,7 +343,7 @@ class SimulatedNetwork(Timeline):
     # Messages.
 
     def _send(self, peer: SimulatedPeer, to: str, message: LinkMessage) -> None:
-        """Count a message, and pass it to the transport, which later calls `arrive`."""
+        """The transport later calls `arrive`."""
         self.messages += 1
         self.bytes += wire_bytes(size_of(message))
         self.sent(peer, message)
@@ -365,7 +365,6 @@ class SimulatedNetwork(Timeline):
     # Links.
 
     def count(self, messages: int, size_bytes: int) -> None:
-        """Add messages and bytes to the counters of the traffic."""
         self.messages += messages
         self.bytes += size_bytes
 

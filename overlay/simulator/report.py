@@ -60,7 +60,6 @@ def simulate(settings: Settings) -> dict[str, Any]:
     )
     entries = [make_entry(settings.seed, number) for number in range(settings.peers)]
 
-    # Start in the steady state, and measure its traffic and its graph of links.
     network.settle(_hide(entries, settings, network.hidden))
     network.run_for(PROFILES[settings.profile].heartbeat_s)  # until every link is up
     messages_before = network.messages
@@ -69,7 +68,6 @@ def simulate(settings: Settings) -> dict[str, Any]:
     steady = _rates(network, messages_before, bytes_before, QUIET_S, settings.peers)
     before = analyse(network.links())
 
-    # Run the scenario.
     network.kinds.clear()  # the counts of events, such as `member.dead`
     messages_before = network.messages
     bytes_before = network.bytes
@@ -84,7 +82,7 @@ def simulate(settings: Settings) -> dict[str, Any]:
     took = network.now - began
     during = _rates(network, messages_before, bytes_before, took, len(network.up()))
 
-    # Let the last suspicions end, and measure the survivors' graph.
+    # Let the last suspicions end.
     network.run_for(AFTERMATH_S)
     after = analyse(network.links(context.survivors()))
     return {

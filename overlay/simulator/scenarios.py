@@ -49,9 +49,6 @@ class Options:
 
 @dataclass(slots=True)
 class ScenarioContext:
-    """What a scenario works with: the network, the options, and a random generator for the
-    failures."""
-
     network: ObservedNetwork
     options: Options
     rng: Random

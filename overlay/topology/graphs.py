@@ -145,7 +145,7 @@ def random_matching(n: int, period: int, seed: str) -> Schedule:
 
 
 def static(n: int, edges: Iterable[Edge]) -> Schedule:
-    """An explicit graph of edges (i, j, weight, one_way); see `Edge`.
+    """An explicit graph.
 
     Either all edges have a weight, or none has one and the job's rule decides. Raises ValueError
     for a duplicate edge, a loop, an unknown position, or invalid weights. Each weight must be in

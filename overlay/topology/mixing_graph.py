@@ -155,7 +155,6 @@ class Scheduled:
 
     @property
     def schedule(self) -> Schedule:
-        """The schedule for the current members."""
         return self._current()[2]
 
     def invalidate(self) -> None:
@@ -175,7 +174,7 @@ class Scheduled:
         return {members[other]: weight for other, weight in row.items()}
 
     def _current(self) -> tuple[list[str], dict[str, int], Schedule]:
-        """Return the members, each member's position and the schedule; compute them if needed."""
+        """Return the members, each member's position and the schedule."""
         if self._cached is None:
             members = self._rings.order(self._is_member)
             positions = {peer: position for position, peer in enumerate(members)}

@@ -130,9 +130,7 @@ def mixing_matrix(graph: nx.Graph, rule: Rule) -> Matrix:
 
 
 def spectral_gap(matrix: Matrix) -> float:
-    """Compute 1 − |λ₂| of a mixing matrix. With a gap of 1 the peers agree after one round, and
-    with a gap of 0 they never agree.
-    """
+    """With a gap of 1 the peers agree after one round, and with a gap of 0 they never agree."""
     import numpy as np
 
     if len(matrix) < 2:

@@ -27,8 +27,6 @@ AGREEING = 2
 
 
 class State(enum.StrEnum):
-    """A member's state in one peer's table."""
-
     ALIVE = "alive"
     SUSPECT = "suspect"
     DEAD = "dead"
@@ -184,5 +182,4 @@ class Member:
 
     @property
     def is_live(self) -> bool:
-        """Whether the member is alive or only suspect."""
         return self.state in (State.ALIVE, State.SUSPECT)

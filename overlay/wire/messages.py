@@ -163,9 +163,7 @@ class Accusation(Packed, frozen=True):
 
 
 class News(Packed, frozen=True, tag="news"):
-    """Changes of the member table that are new to the sender. If they are new to the receiver too,
-    it passes them on. Entries are applied before fates.
-    """
+    """The receiver applies the entries before the fates, and passes on what is new to it."""
 
     records: tuple[MemberEntry, ...]
     fates: tuple[Fate, ...]
@@ -225,9 +223,7 @@ class Ring(Packed, frozen=True, tag="ring"):
 
 
 class Note(Packed, frozen=True, tag="note"):
-    """A message from the layer above the overlay to the same layer at a neighbour. The overlay does
-    not read it.
-    """
+    """A message between the layers above the overlay at two neighbours."""
 
     body: bytes
 
@@ -358,9 +354,7 @@ class Call(Packed, frozen=True, tag="call"):
 
 
 class Pick(Packed, frozen=True, tag="pick"):
-    """The called member's answer to a Ring: asks the relay to join this connection with the
-    caller's.
-    """
+    """Asks the relay to join this connection with the caller's."""
 
     token: bytes
 

@@ -69,7 +69,6 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     consent: bytes = b""
 
     def __post_init__(self) -> None:
-        """Check the form of the fields."""
         if not is_id(self.peer_id) or (self.successor and not is_id(self.successor)):
             raise ValueError("peer id of the wrong form")
         if not 0 <= self.at < 2**53 or not 0 <= self.ends_at <= self.at + LONGEST_S:
