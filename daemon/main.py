@@ -89,7 +89,7 @@ async def run_node(
     # A batch scheduler's warning signal is meant for training scripts, but may reach all processes
     # of its job.
     ignore_scheduler_warning()
-    let_tasks_run_soon()
+    let_tasks_run_soon()  # busy threads give up the GIL sooner, so that heartbeats are not delayed
     allow_many_files()
     guard_imports()  # against modules of another release, if gossipd is upgraded while it runs
     with own_directory(config.data_dir):
@@ -238,7 +238,6 @@ async def _open_overlay(
         )
 
     def open_at(address: str) -> AbstractAsyncContextManager[Node]:
-        # Only the founder can sign again the revocations that are stored in an old format.
         return open_overlay(
             _own_entry(config, store, credentials, network_id),
             make_node,
@@ -250,6 +249,7 @@ async def _open_overlay(
             rng=random.Random(),
             remembered=keeper.remembered(signer),
             former=keeper.former(),
+            # Only the founder can sign again the revocations that are stored in an old format.
             revoked=keeper.revoked(credentials.sign_again if credentials.is_founder else None),
             signer=signer,
             resources=Resources(pools.allocate),

@@ -167,14 +167,15 @@ class Peer:
         # Whether a hook on the optimizer reports the steps that the script takes after the peer has
         # left. Without that hook, each call of `step` counts as such a step.
         self._sees_later_steps = False
-        # Whether the script has called `step` since the last optimizer step. A private script
-        # starts with true: if the call does not come, `may_step` exchanges before the next step.
+        # Whether the script has called `step` since the last optimizer step. `_on_optimizer_step`
+        # then expects another call. A private script starts with true, because a wrong guess does
+        # no harm there: `may_step` makes up for a missed exchange before the next step.
         self._was_step_called = privately is not None
         self._is_replaced = False  # whether a later `attach` has taken this peer's place
         self._calls_since_optimizer_step = 0  # of `step`
         _hider.hide()
         if optimizers is None and trained.exchanged():
-            listen_to_steps(_hider)
+            listen_to_steps(_hider)  # the steps of any optimizer in this process
         # An earlier peer of this process may still watch these optimizers (`_on_left`). End that.
         claim_steps([] if optimizers is None else optimizers.with_wrappers)
         if attach is not None:  # this blocks until the first turn begins
@@ -199,9 +200,10 @@ class Peer:
         """Report a training step. Returns whether the network has changed the weights since the
         last call.
 
-        Call this after each optimizer step. If `attach` was given the optimizer, the call is
-        optional, and only reports the loss. `loss` is the step's training loss: a number, a tensor
-        with one value, or a dictionary of losses, whose sum is used.
+        Call this after each optimizer step. At a turn's end, it exchanges the weights. If `attach`
+        was given the optimizer, a script may omit these calls; the exchange then happens within
+        `optimizer.step`. `loss` is the step's training loss: a number, a tensor with one value, or
+        a dictionary of losses, whose sum is used.
 
         Raises TypeError for another kind of loss. Raises Refused if a later `attach` has replaced
         this peer, or during the capture of a CUDA graph.
@@ -227,6 +229,8 @@ class Peer:
             if training.late_edits is not None:
                 training.late_edits.forget()
             turns.after_step()
+        # Without optimizer steps, no turn ends. So warn if the weights change in another way
+        # (`check_idling`), or if GradScaler skips every step.
         if training.optimizers is not None:
             self._calls_since_optimizer_step += 1
             training.handover.check_idling(self._calls_since_optimizer_step)
@@ -278,8 +282,8 @@ class Peer:
         self._refuse_if_captured()
         self._turns.steps.taken += steps
         self._calls_since_optimizer_step = 0
-        # If the script has called `step` after its previous optimizer step, it will probably do so
-        # again. Then leave the exchange to that call, which brings the loss.
+        # A script that has called `step` after its previous optimizer step will probably do so
+        # again. Leave the exchange to that call, which brings the loss. Otherwise exchange here.
         if self.is_in_job and not self._was_step_called:
             self._turns.after_step()
             if training.late_edits is not None:
@@ -324,7 +328,9 @@ class Peer:
         return self.is_in_job
 
     def on_replaced(self, by: object) -> None:
-        """Leave the network, because another `attach` takes this peer's place. `by` is ignored."""
+        """Leave the network, because another `attach` takes this peer's place. `by` is ignored,
+        and stays only because earlier releases had it in this public method.
+        """
         self.close()
         self._is_replaced = True
 
@@ -415,14 +421,16 @@ class Peer:
 
 
 class _MethodHider:
-    """Hides the methods that a script calls in each step from `torch.compile`."""
+    """Hides the methods that a script calls in each step from `torch.compile`, which would trace
+    them, and compile again whenever one of their counters changes.
+    """
 
     def hide(self) -> None:
         hide_methods(Peer, "step", "report")
 
     def before_step(self, optimizer: Any) -> None:
-        """Hide the methods again before an optimizer steps. If `attach` got no optimizer, the
-        compiler may have been imported only afterwards.
+        """Try again, because `hide` does nothing until the compiler is imported. Torch's optimizers
+        import it, so without one, `attach` may have come too early.
         """
         self.hide()
 

@@ -86,6 +86,7 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
                 approves = False
             if approves:
                 _approve_unasked(target, answer)
+                # A change of the owner's data still waits if the flag has not covered it.
                 if asks and (changed := with_further_change(target, answer)):
                     _ask(target, changed)
             elif asks:
@@ -96,11 +97,12 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
 
 
 def _watch_members(target: Target, approves: bool, asks: bool) -> None:
-    """--approve covers members only for a founder that starts with a job, so that a restart with
-    the same flags approves no new member. That takes three conditions: this is the earliest run
-    that needs members, it has no round yet, and too few members count for any sum.
+    """Approve or ask about the members for which secure sums wait (the event "circle.lacks").
+
+    Here --approve is meant for a founder that starts with a job: it submits the job while it is
+    alone, so too few members count for the first sum. The flag covers only that situation, so that
+    a later restart with the same flags approves no new member.
     """
-    # The event "circle.lacks" says that the sums need members that the owner has not approved.
     runs: list[str] = []  # those that have needed an approval of members, the earliest first
     for _ in follow(target, prefix="circle.lacks", since=0):
         with TERMINAL:
@@ -119,12 +121,14 @@ def _watch_members(target: Target, approves: bool, asks: bool) -> None:
 
 
 def _approve_unasked(target: Target, answer: ShownJob) -> None:
-    """Approve the job because of the flag --approve. Like an approval of later versions, the flag
-    also covers a change of the owner's data, unless the daemon says that the change needs the
-    owner.
+    """Approve the job because of the flag --approve.
+
+    Like a standing approval, the flag also covers a change of the owner's data. Two changes need
+    the owner, because the totals could reveal single records: a small one in a closed study, and
+    any after a restore or a deletion.
     """
     arguments = _unseen_members(answer) | shown_data(answer)
-    # If this site is new in a study, the difference from the last version's totals reveals its own.
+    # If this site is new in a study, the new totals minus the last ones are this site's terms.
     if answer.get("is_added"):
         print(f"ATTENTION: {ADDED}", flush=True)
     if change := answer.get("data_change"):
@@ -150,6 +154,7 @@ def _ask(target: Target, answer: ShownJob) -> None:
         # Name what the owner was shown, so that the approval covers no later change.
         arguments = what_was_read(answer) | ask_about_threshold(answer, _read_reply)
         _approve(target, answer, arguments | ({"later": True} if reply in LATER else {}))
+        # The owner's data may have changed again while the question was open.
         if changed := with_further_change(target, answer):
             _ask(target, changed)
     else:

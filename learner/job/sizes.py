@@ -70,7 +70,9 @@ def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
     claim, so such a peer counts no more than an honest one.
     """
     # A script that does not tell gossipd its size claims 1, which would give it almost no weight.
-    # So it counts as the median of the other peers. (Scaffold never has a robust rule.)
+    # With scaffold, gossipd may have chosen this weighting unasked (`defaults`), so such a script
+    # counts as the median of the known sizes. With other algorithms, the job has asked for the
+    # weighting, and the claim stands. Scaffold never has a robust rule.
     if job.trains_script and job.algorithm.name == SCAFFOLD:
         known = [claim for claim in claims.values() if claim > 1] or [1]
         return {peer: claim if claim > 1 else median_low(known) for peer, claim in claims.items()}

@@ -25,20 +25,23 @@ class JointValues:
     """
 
     def __init__(self, algorithm: Algorithm) -> None:
-        # A job with secure aggregation has one fragment, number 1, with all exchanged values.
-        # `exact` counts the buffers and scalars among them.
+        # A job with secure aggregation has one fragment, with all exchanged values. So all rounds
+        # send the same values, and round 1 stands for them in `part` and `ranges`.
         fragments = algorithm.fragments
         layout = algorithm.trainer.layout
         bits = 16 if algorithm.settings.gossip.wire == "bf16" else 32
-        message = algorithm.part(1)
+        message = algorithm.part(1)  # a message's fields and their lengths
         # The scalars and gradients that follow the model.
         self._extra_values = message.values - fragments.values
-        gradients = message.int8_count  # gossip would send these values in 8 bits
+        # Only scaffold's mean gradient is declared as int8, so this is its length. The sum needs
+        # that, because gradients get 16-bit words with their own unit.
+        gradients = message.int8_count
+        # `message.exact` counts the buffers and scalars, which always get 32-bit words.
         self.words = Words(message.values, message.exact, bits, gradients, len(algorithm.scalars))
         self._ranges = fragments.ranges(1)
         self._is_whole = fragments.values == layout.dimension
         self._variances = torch.empty(0, dtype=torch.long)  # their places in a message
-        if fragments.exact:
+        if fragments.exact:  # the number of exchanged buffer values
             # Flag the variances in a whole model, and then keep the flags of the exchanged values.
             flags = torch.zeros(layout.dimension, dtype=torch.bool)
             for entry, part in zip(layout.entries, layout.parts(flags), strict=True):

@@ -57,13 +57,13 @@ class Start:
 
     names: tuple[str, ...]
     first_record: int  # its index among the rows
-    has_preamble: bool  # titles and comments alone do not count
+    has_preamble: bool  # whether its preamble has more than titles and comments
     notes: tuple[str, ...]  # tell the owner about the other lines above the records
 
 
 def find_start(rows: Sequence[Row], preparation: int) -> Start:
     """Find the column names and the first record among rows that are not empty. Raises Unclear."""
-    # Find the preamble with the rules from before SUBHEADINGS. The newer rules could take a title
+    # Measure the preamble with the rules from before SUBHEADINGS. The newer ones could take a title
     # for the header, and the real header for its subheading.
     preamble_length = _preamble_length(rows, min(preparation, SPACED))
     if preamble_length:
@@ -100,6 +100,7 @@ def _subheadings(below: Sequence[Row], width: int) -> tuple[list[Row], Row | Non
     for row in below[:first_sure_record]:
         if len(row.cells) != width:
             break
+        # No row of another width has come yet, so `rows` and `below` agree up to this place.
         place = len(subheadings)
         if _numbers_the_columns(row):
             # A record may be 1, 2, 3 too. So take this row for a subheading only if it follows
@@ -205,11 +206,11 @@ def _is_number(cell: str) -> bool:
 
 
 def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
-    """Return the number of rows in the preamble, or 0 if there is none.
+    """Return the number of rows in the preamble if it has more than titles and comments; else 0.
 
-    There are two searches for the header. `find_header` takes the header of the largest table in
-    the rows. The simpler `_header_below_titles` skips only titles and comments. There is a preamble
-    only if `find_header` finds a separate table further down.
+    Two searches for the header are compared. `_header_below_titles` skips only titles and comments.
+    `find_header` takes the header of the largest table in the rows. It wins if the first search
+    fails, or if its table is a separate one further down.
     """
     header = find_header(rows)
     if header is None or not header.place:
@@ -317,30 +318,28 @@ def _comment_count(rows: Sequence[Row]) -> int:
     The difficulty is that the header may begin with # too, as numpy and VCF write it. But a header
     without # may also follow comments of its own width, as cBioPortal writes them.
     """
-    # Decide by the first row without #. Its index is `hash_rows`.
+    # The first row without #, at the index `hash_rows`, is either the header or a record.
     hash_rows = next((n for n, row in enumerate(rows) if not row.cells[0].startswith("#")), 0)
     if not hash_rows or has_numbers(rows[hash_rows].cells):
-        # If that row has numbers, it is data. Then the header is the first row with # that has the
-        # same width. If there is none, skip nothing.
+        # Numbers show a record. So the header has a #, and must be as wide as that record.
         widths = [len(row.cells) for row in rows[: hash_rows + 1]]
         return widths.index(widths[-1]) if widths[-1] in widths[:-1] else 0
-    # The row has no numbers, so it is either the header or a data row of texts.
     names = [tidy(cell) for cell in rows[hash_rows].cells]
     same_width_comments = [n for n in range(hash_rows) if len(rows[n].cells) == len(names)]
     below = [
         row.cells for row in rows[hash_rows + 1 :][:MAX_TITLES] if len(row.cells) == len(names)
     ]
-    # If no comment has its width, it is the header, provided that rows of its width follow.
+    # A header must be as wide as its records, which may rule out the comments or this row.
     if not same_width_comments or not below:
         return hash_rows if below else 0
-    # It is a data row if one of its cells is a missing value, or occurs again in its column.
+    # Both fit. But a column's name is not a missing value, and does not occur again in the column.
     columns = [[tidy(cell) for cell in cells] for cells in zip(*below, strict=True)]
     is_data_row = any(
         is_missing(name) or is_missing_word(name) or name in cells
         for name, cells in zip(names, columns, strict=True)
     )
-    # Otherwise it is the header if several comments have its width, or if the rows below it have
-    # numbers. In all other cases, the first comment of that width is the header.
+    # A header with # is a single line, so several comments of this width only describe the columns.
+    # A single one is probably the header, unless the records have numbers, which this row lacks.
     are_names = not is_data_row and (len(same_width_comments) > 1 or any(map(has_numbers, columns)))
     return hash_rows if are_names else same_width_comments[0]
 
