@@ -14,7 +14,11 @@ class ModelIntervals(TypedDict):
     """The main metric of several models. Null: unknown or withheld."""
 
     metric: Annotated[str, "its name"]
-    is_common: Annotated[bool, "whether sites may hold out the same records"]
+    is_common: Annotated[
+        bool,
+        "whether sites may hold out the same records, as when they split one data set; the"
+        " sites' mean then has a wider interval",
+    ]
     constant: Annotated[Interval | None, "of the constant answer"]
     alone: Annotated[Interval | None, "of a model trained on a site's data alone"]
     last: Annotated[Interval | None, "of the last joint model"]
@@ -25,7 +29,9 @@ class ModelIntervals(TypedDict):
 class SiteIntervals(ModelIntervals):
     """The main metric at one site."""
 
-    groups: Annotated[int, "how many independent held-out records report it"]
+    groups: Annotated[
+        int, "how many groups of held-out records it rests on; a person's records are one group"
+    ]
 
 
 class SitesTotal(ModelIntervals):
@@ -46,7 +52,11 @@ class SiteResult(TypedDict):
     together: Annotated[MeanFigure | None, "of the joint model"]
     at_home: Annotated[MeanFigure | None, "of that model, fine-tuned at the site"]
     main: NotRequired[
-        Annotated[SiteIntervals | None, "the task's main metric; earlier releases have none"]
+        Annotated[
+            SiteIntervals | None,
+            "the same models in the task's main metric, such as AUROC, where `together` is"
+            " called `last`; earlier releases and scripts that give only numbers have none",
+        ]
     ]
 
 
@@ -58,7 +68,11 @@ class SiteFigures(SiteResult):
     self: Annotated[bool, "whether it is this site"]
     shown: Annotated[bool, "whether the other members see the figures"]
     too_good: NotRequired[
-        Annotated[bool, "whether an earlier release chose its models on these records"]
+        Annotated[
+            bool,
+            "whether the figures are too optimistic, because an earlier release chose its"
+            " models on the same held-out records; the sites' mean leaves them out",
+        ]
     ]
 
 
@@ -99,4 +113,10 @@ class ShownComparison(TypedDict):
 
     run: Annotated[str, "the run's name"]
     shown: Annotated[bool, "whether they do now"]
-    scores: NotRequired[Annotated[str, "in a job for scripts: who gets its runs' scores, in words"]]
+    scores: NotRequired[
+        Annotated[
+            str,
+            "in a job for scripts: a text that says whether the other members get this site's"
+            " metrics of each run's final model",
+        ]
+    ]
