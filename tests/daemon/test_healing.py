@@ -8,6 +8,7 @@ import networkx
 import pytest
 import trio
 
+from daemon.job.exchange.planner import Planner
 from daemon.job.state.messages import Announce, Conditions, TrainState
 from learner.protocol.messages import LocalDone, Mixed, TakeJointState, Working
 from overlay.machine.reach import Reach
@@ -258,6 +259,29 @@ async def test_an_owner_that_is_cut_off_right_after_each_return_is_soon_back(
         assert not whole_exchanges(first)
         assert min(row["mixed"] for row in first.rows) == 2
         assert not warnings(first)
+
+
+@pytest.mark.gate
+async def test_owners_who_become_partners_during_a_turn_get_each_others_notes(peers, monkeypatch):
+    """As after a return, when the graph is stale. Each would wait for the other's note for ever."""
+    publish = Planner._publish_conditions
+    unaware = set()
+
+    def publish_once_without_partners(planner, digest):
+        with monkeypatch.context() as stale:
+            if planner.exchange_round > 5 and planner not in unaware:
+                unaware.add(planner)
+                stale.setattr(planner, "_partners", list)
+                stale.setattr(type(planner._local.overlay.graph), "learners", lambda graph: [])
+            publish(planner, digest)
+
+    monkeypatch.setattr(Planner, "_publish_conditions", publish_once_without_partners)
+    network = Network(lines_of("ab"), rounds=20)
+    async with peers() as start:
+        await begin(start, network.owners)
+        await finish(network.owners, 300)
+        assert len(unaware) == 2
+        assert [owner.rows[-2]["mixed"] for owner in network.owners] == [1, 1]
 
 
 async def test_a_healthy_ring_is_complete(peers):

@@ -108,6 +108,7 @@ class Planner:
         self._times = OwnTimes()
         self._is_with_all = True  # false if only neighbours in the graph exchange
         self._own_conditions: Conditions | None = None  # as they were sent last
+        self._informed: set[str] = set()  # the neighbours to which those were sent
         self._mixed_with: Collection[str] = ()  # in the last exchange
         self._turn_began = 0.0
         # True if the model was copied from a neighbour after the run's start, and so is outdated
@@ -434,6 +435,7 @@ class Planner:
             max_s=witness.max_s,
             min_rate=witness.min_rate,
         )
+        self._informed.clear()
         self.send_conditions(self._local.overlay.links)
 
     def send_conditions(self, peers: Collection[str]) -> None:
@@ -446,6 +448,9 @@ class Planner:
             may_train = peer in learners and not local.ignores(peer)
             if may_train and local.overlay.version_of(peer) >= DAMPING_SINCE:
                 local.send(peer, self._own_conditions)
+                self._informed.add(peer)
+            else:
+                self._informed.discard(peer)  # it may have lost them with an earlier link
 
     async def _await_conditions(self) -> dict[str, Conditions]:
         """Wait for the partners' conditions, and return those to plan with. If a partner works
@@ -456,6 +461,8 @@ class Planner:
         try:
             while True:
                 partners = self._partners()
+                # A member that has become a partner during this turn may wait for this peer's note.
+                self.send_conditions([peer for peer in partners if peer not in self._informed])
                 # A partner that is ahead always counts, because this peer may have to catch up.
                 notes_ahead = {
                     peer: notes.newest[peer]
