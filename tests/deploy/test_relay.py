@@ -56,7 +56,7 @@ def test_a_machine_without_pytorch_relays_and_controls_and_a_learner_says_so(tmp
         assert "pip install networkx" in ctl("relay", "topology", check=False)
         port = re.search(r"http://[^/]+:(\d+)", ctl("relay", "dashboard", "--no-browser"))[1]
         with closing(HTTPConnection("127.0.0.1", int(port), timeout=20)) as connection:
-            connection.request("GET", "/manual/glossary")
+            connection.request("GET", "/manual/reference/glossary")
             assert b'<h1 id="glossary">' in connection.getresponse().read()
 
         wait_until(lambda: str(NO_TORCH) in ctl("learner", "status"), 20, "the learner's reason")
