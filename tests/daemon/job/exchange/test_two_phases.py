@@ -19,7 +19,7 @@ class AllReduce:
     """Member j averages slice j of all messages (reduce-scatter), then all members fetch the
     averaged slices (all-gather). It handles no failures."""
 
-    lockstep, is_joint, lead, epoch = True, False, 1, 1
+    lockstep, is_all_or_nothing, lead, epoch = True, False, 1, 1
     planner = NoPlan()
     allowed_messages = AllowedMessages(streams=("share", "slice"))
 
