@@ -450,7 +450,7 @@ async def test_what_was_said_in_another_network_does_not_count_in_this_one(web):
     there = other.signer
     there.__init__(mallory.credentials.key, mallory.credentials.chain, other.credentials.authority)
     async with mallory.linked(web.founder.address) as link:
-        await link.say(News((there.record(mallory.record(incarnation=5)),), (), ()))
+        await link.say(News((there.entry(mallory.record(incarnation=5)),), (), ()))
         assert "a wrong signature" in await link.until_cut()
     mallory = await web.member()
     with pytest.raises(Refused) as refused:
