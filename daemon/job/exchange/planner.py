@@ -441,7 +441,7 @@ class Planner:
     def send_conditions(self, peers: Collection[str]) -> None:
         """Send the conditions to those of `peers` that may train with this peer."""
         local = self._local
-        if self._own_conditions is None:
+        if not peers or self._own_conditions is None:
             return
         learners = {*local.overlay.graph.learners(), *self._partners()}  # the graph may be stale
         for peer in peers:
@@ -450,7 +450,8 @@ class Planner:
                 local.send(peer, self._own_conditions)
                 self._informed.add(peer)
             else:
-                self._informed.discard(peer)  # it may have lost them with an earlier link
+                # Its link may be new, so send them again once it has become a partner.
+                self._informed.discard(peer)
 
     async def _await_conditions(self) -> dict[str, Conditions]:
         """Wait for the partners' conditions, and return those to plan with. If a partner works
@@ -462,6 +463,7 @@ class Planner:
             while True:
                 partners = self._partners()
                 # A member that has become a partner during this turn may wait for this peer's note.
+                # The note ends that wait, but does not name the member, who enters a turn later.
                 self.send_conditions([peer for peer in partners if peer not in self._informed])
                 # A partner that is ahead always counts, because this peer may have to catch up.
                 notes_ahead = {
