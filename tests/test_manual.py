@@ -66,8 +66,9 @@ def _manual(capsys, page):
     return code, *capsys.readouterr()
 
 
-def test_the_name_of_a_folder_lists_its_pages(capsys):
-    code, listed, _ = _manual(capsys, "Operation")
+@pytest.mark.parametrize("name", ["Operation", "docs/operation/"])
+def test_the_name_of_a_folder_lists_its_pages(capsys, name):
+    code, listed, _ = _manual(capsys, name)
     assert code == 0
     assert "operation/relays" in listed
     assert "reference/job" not in listed

@@ -32,6 +32,7 @@ def _show(arguments: argparse.Namespace) -> int:
     if file := manual.find(name):
         pydoc.pager(file.read_text("utf-8"))
         return 0
+    name = name.removeprefix("docs/").rstrip("/")
     contents = manual.contents()
     in_folder = {
         part: titles
@@ -41,8 +42,9 @@ def _show(arguments: argparse.Namespace) -> int:
     if in_folder or name in ("", "index"):
         print(_table_of_contents(in_folder or contents))
         return 0
-    nearest = difflib.get_close_matches(name, [file.stem for file in manual.pages().values()], n=1)
-    remedy = f"Did you mean {nearest[0]!r}?" if nearest else "Choose one of these."
+    known = [topic for page, file in manual.pages().items() for topic in (page, file.stem)]
+    nearest = difflib.get_close_matches(name, known, n=1)
+    remedy = f"Did you mean {nearest[0]!r}?" if nearest else "Choose one of the pages above."
     # The error comes last, because the list is longer than a terminal.
     print(_table_of_contents(contents), end="\n\n", file=sys.stderr)
     print(f"gossipd: there is no page {arguments.page!r}. {remedy}", file=sys.stderr)
