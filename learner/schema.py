@@ -338,8 +338,9 @@ def _check_bounds(
             problems.append(Problem(source, name, f"{item!r:.200} is not possible", hint))
     if value is None or not isinstance(value, (int, float)):
         return
-    # Only NaN differs from itself.
-    if value != value or (minimum is not None and value < minimum):
+    if isinstance(value, float) and math.isnan(value):
+        problems.append(Problem(source, name, "must be a number, not nan"))
+    elif minimum is not None and value < minimum:
         problems.append(Problem(source, name, f"must be at least {minimum}, not {value}"))
     elif maximum is not None and value > maximum:
         problems.append(Problem(source, name, f"must be at most {maximum}, not {value}"))

@@ -60,7 +60,7 @@ def test_all_mistakes_are_reported_at_once_with_their_keys():
         ({"colour": "grene"}, "did you mean 'green'?"),
         ({"colur": "red"}, "did you mean 'colour'?"),
         ({"zzz": 1}, "known: colour, flag"),
-        ({"share": float("nan")}, "must be at least 0"),
+        ({"share": float("nan")}, "must be a number, not nan"),
         ({"share": True}, "must be a number"),
         ({"flag": "yes"}, "must be true or false"),
         ({"words": "one"}, "must be a list"),
