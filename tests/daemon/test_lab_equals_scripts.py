@@ -12,7 +12,7 @@ from learner.lab.script_run import run_script
 from learner.lab.scripts.script import Script
 from tests.daemon import fixed_script, unreliable_peers
 
-pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 RING = {"gossip": {"topology": "ring"}}
 BITS = {"plan": {"bits": 3.0}}
@@ -36,6 +36,7 @@ CASES = {
     "scaled steps on a ring": (RING, "sgd"),
     "two kinds of optimizer": ({}, "other optimizer"),
 }
+IN_THE_GATE = ("default", "bits, spans and overlap", "an early end on a ring with bits")
 
 
 class ScriptThread(unreliable_peers.Script):
@@ -57,7 +58,10 @@ class Owner(unreliable_peers.Owner):
         self.script = self.script or ScriptThread(self)
 
 
-@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize(
+    "case",
+    [pytest.param(case, marks=[pytest.mark.gate] if case in IN_THE_GATE else []) for case in CASES],
+)
 async def test_the_laboratory_ends_with_the_model_of_whole_nodes(peers, case, monkeypatch):
     sections, trouble = CASES[case]
     training = {"rounds": 8, "min_peers": 4, "evaluate_every": 8, **sections.get("training", {})}

@@ -17,8 +17,6 @@ from benchmarks.tables.variants import workbook
 from tests.system.browser import PHONE, assert_accessible, browser, picture
 from tests.system.owner import LAPTOP, owner
 
-pytestmark = pytest.mark.gate
-
 SITES = ("Cleveland", "Budapest", "Zürich", "Long Beach")  # the last one never comes
 TITLE = "Coronary disease from the first visit"
 PURPOSE = "Find out whether <b>one</b> model serves all our hospitals."
