@@ -38,7 +38,8 @@ async def test_no_notice_counts_in_another_job(peers):
     async with peers(certified=True) as start:
         a, b = await with_two_jobs(start)
         for topic in TOPICS:
-            after = 0
+            # An outdated notice is dropped unverified, and the jobs may have begun a second apart.
+            after = max(job.notices.signed(topic, "").proof.at for job in (a.job, added(a)))
             for source, same, other in ((a.job, b.job, added(b)), (added(a), added(b), b.job)):
                 notice = source.notices.signed(topic, "", after=after)
                 after = notice.proof.at
