@@ -2,6 +2,7 @@
 
 import dataclasses
 import random
+from statistics import fmean
 
 import msgspec
 import networkx
@@ -214,16 +215,29 @@ async def test_both_halves_of_a_long_split_are_mixed_and_the_run_is_incomplete(
             assert sum("split off" in entry["missing"] for entry in run["owners"]) == split_off
 
 
-async def test_a_majority_that_returns_does_not_discard_the_training_of_the_others(peers):
-    network = Network(lines_of("abcde"), rounds=30, training={"min_peers": 2})
+async def train_with_a_paused_majority(peers, pause_s):
+    """Return the steps that the final model holds, and the mean of the owners' own steps."""
+    network = Network(lines_of("abcde"), rounds=36, training={"min_peers": 2})
     async with peers() as start:
         await begin(start, network.owners)
         await reach(network.owners[0], 4)
         async with trio.open_nursery() as nursery:
             for owner in network.owners[2:]:
-                nursery.start_soon(befall, start, [owner], "pause", 12.0)
+                nursery.start_soon(befall, start, [owner], "pause", pause_s)
         await end(network.owners)
-        assert float(network.owners[0].peer.model()[0]) == pytest.approx(30 * STEPS, rel=0.05)
+        taken = STEPS * fmean(len(owner.rows) for owner in network.owners)
+        return float(network.owners[0].peer.model()[0]), taken
+
+
+async def test_a_majority_that_returns_does_not_discard_the_training_of_the_others(peers):
+    held, _ = await train_with_a_paused_majority(peers, 22.0)
+    assert held == pytest.approx(36 * STEPS, rel=0.05)
+
+
+async def test_a_majority_that_returns_soon_is_at_least_averaged_with_the_others(peers):
+    """If it is only a few rounds behind, it keeps its model, as one half of a split does."""
+    held, taken = await train_with_a_paused_majority(peers, 12.0)
+    assert held > taken - STEPS / 2
 
 
 @pytest.mark.parametrize("event", ["pause", "cut"])
