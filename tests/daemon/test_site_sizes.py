@@ -65,7 +65,7 @@ def weighted_mean(running, models):
     return torch.tensor([peer.progress.data.samples / total(running) for peer in running]) @ models
 
 
-@pytest.mark.quick
+@pytest.mark.gate
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_sites_that_are_not_neighbours_know_all_records_and_end_with_the_weighted_mean(peers):
     how = {"optimizer": {"lr": 0.0}, "gossip": {"topology": "ring"}}
