@@ -216,7 +216,7 @@ async def test_both_halves_of_a_long_split_are_mixed_and_the_run_is_incomplete(
 
 
 async def train_with_a_paused_majority(peers, pause_s):
-    """Return the steps that the final model holds, and the mean of the owners' own steps."""
+    """Return the network, and the steps that its final model holds."""
     network = Network(lines_of("abcde"), rounds=36, training={"min_peers": 2})
     async with peers() as start:
         await begin(start, network.owners)
@@ -225,19 +225,21 @@ async def train_with_a_paused_majority(peers, pause_s):
             for owner in network.owners[2:]:
                 nursery.start_soon(befall, start, [owner], "pause", pause_s)
         await end(network.owners)
-        taken = STEPS * fmean(len(owner.rows) for owner in network.owners)
-        return float(network.owners[0].peer.model()[0]), taken
+        return network, float(network.owners[0].peer.model()[0])
 
 
 async def test_a_majority_that_returns_does_not_discard_the_training_of_the_others(peers):
-    held, _ = await train_with_a_paused_majority(peers, 22.0)
-    assert held == pytest.approx(36 * STEPS, rel=0.05)
+    network, held = await train_with_a_paused_majority(peers, 22.0)
+    assert "model" in downloads(network)
+    assert held == pytest.approx(36 * STEPS, abs=STEPS)
 
 
 async def test_a_majority_that_returns_soon_is_at_least_averaged_with_the_others(peers):
-    """If it is only a few rounds behind, it keeps its model, as one half of a split does."""
-    held, taken = await train_with_a_paused_majority(peers, 12.0)
-    assert held > taken - STEPS / 2
+    """It misses about `MAX_MISSED_ROUNDS`, so the order of the tasks decides whether it keeps its
+    model or takes that of the others."""
+    network, held = await train_with_a_paused_majority(peers, 12.0)
+    mean_steps = STEPS * fmean(len(owner.rows) for owner in network.owners)
+    assert mean_steps - STEPS / 2 < held < 37 * STEPS
 
 
 @pytest.mark.parametrize("event", ["pause", "cut"])
