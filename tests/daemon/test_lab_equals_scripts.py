@@ -60,7 +60,8 @@ class Owner(unreliable_peers.Owner):
 
 @pytest.mark.parametrize(
     "case",
-    [pytest.param(case, marks=[pytest.mark.gate] if case in IN_THE_GATE else []) for case in CASES],
+    [pytest.param(case, marks=pytest.mark.gate) for case in IN_THE_GATE]
+    + [case for case in CASES if case not in IN_THE_GATE],
 )
 async def test_the_laboratory_ends_with_the_model_of_whole_nodes(peers, case, monkeypatch):
     sections, trouble = CASES[case]

@@ -68,6 +68,7 @@ test_level_code.fuzz(trials=10_000)
 """
 
 
+@pytest.mark.gate
 def test_with_bounds_checks_on_a_plain_processor_and_without_a_cache():
     settings = {"NUMBA_BOUNDSCHECK": "1", "NUMBA_CPU_NAME": "generic"}
     subprocess.run([sys.executable, "-c", CHECKED], cwd=ROOT, env=os.environ | settings, check=True)
