@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.releases.programs import COMMITS
-from tests.tiers.times import GATE_S, QUICK_S, name_of, read_times
+from tests.tiers.times import GATE_S, PINNED_QUICK_S, QUICK_S, name_of, read_times
 
 # The stages for slow cases in these files. All other slow cases are in the stage `slow`.
 SUBJECTS = {
@@ -40,7 +40,7 @@ def stage_of(item, seconds):
     if seconds <= QUICK_S or item.get_closest_marker("quick"):
         # `make test` downloads nothing, and has no quiet machine.
         needs_more = "hub" in item.fixturenames or item.get_closest_marker("alone")
-        return "long" if needs_more else "quick"
+        return "long" if needs_more or seconds > PINNED_QUICK_S else "quick"
     if seconds <= GATE_S or item.get_closest_marker("gate"):
         return "long"
     return next((stage for files, stage in SUBJECTS.items() if fnmatch(file, files)), "slow")

@@ -12,7 +12,7 @@ import pytest
 
 from tests.releases.programs import COMMITS, ROOT
 from tests.tiers.stages import STAGES
-from tests.tiers.times import FILE, GATE_S, read_times
+from tests.tiers.times import FILE, GATE_S, PINNED_QUICK_S, read_times
 
 pytestmark = pytest.mark.gate
 
@@ -52,7 +52,8 @@ def test_each_case_is_in_the_one_stage_that_its_time_and_its_markers_give():
         @pytest.mark.parametrize("size", ["new", "medium", "large"])
         def test_size(size): pass
         @pytest.mark.quick
-        def test_pinned(): pass
+        @pytest.mark.parametrize("size", ["medium", "large"])
+        def test_pinned(size): pass
         @pytest.mark.alone
         def test_alone(): pass
         @pytest.mark.gate
@@ -61,11 +62,12 @@ def test_each_case_is_in_the_one_stage_that_its_time_and_its_markers_give():
         """,
     )
     older, last = (f"test_release[{commit}]" for commit in COMMITS[-2:])
-    slow = dict.fromkeys(["test_size[large]", "test_pinned", older, last], SLOW_S)
-    times = {"tests/test_any.py": slow | {"test_size[medium]": GATE_S}}
+    slow = dict.fromkeys(["test_size[large]", "test_pinned[large]", older, last], SLOW_S)
+    medium = {"test_size[medium]": GATE_S, "test_pinned[medium]": PINNED_QUICK_S}
+    times = {"tests/test_any.py": slow | medium}
     expected = {
-        "quick": {"test_size[new]", "test_pinned"},
-        "long": {"test_size[medium]", "test_alone", last},
+        "quick": {"test_size[new]", "test_pinned[medium]"},
+        "long": {"test_size[medium]", "test_pinned[large]", "test_alone", last},
         "slow": {"test_size[large]"},
         "older-releases": {older},
     }

@@ -15,6 +15,7 @@ FILE = Path("tests", "tiers", "times.json")
 # The longest cases of `make test` and of the gate. They follow from the limits of these tiers: 350
 # CPU seconds, and 30 minutes on two cores.
 QUICK_S = 0.05
+PINNED_QUICK_S = 0.75  # with the marker `quick`
 GATE_S = 0.5
 SCHEDULER_STATISTICS = Path("/proc/thread-self/schedstat")
 
