@@ -1,7 +1,7 @@
 import itertools
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from wsproto.frame_protocol import FrameProtocol, Opcode
 
@@ -52,16 +52,18 @@ def test_each_message_reduces_the_count():
     cuts=st.lists(st.integers(0, 140_000), max_size=12),
     blank=st.sampled_from([b"\r\n\r\n", b"\n\n", b"\n\r\n"]),
 )
+@example(payloads=[], cuts=[-1], blank=b"\n\n")
 def test_the_count_does_not_depend_on_how_the_stream_is_split(payloads, cuts, blank):
     """Bytes that look like pings within a payload are not counted."""
     messages = [frame(BINARY, b"\x89\x00" * (size // 2) + b"x" * (size % 2)) for size in payloads]
     stream = b"GET / HTTP/1.1" + blank + b"".join(messages) + frame(PING) * (MAX_IDLE_FRAMES + 1)
     edges = sorted({0, len(stream), *(cut % len(stream) for cut in cuts)})
-    frames, seen = FrameCount(), []
+    # The last ping counts as soon as its first two bytes have come. Then the connection ends.
+    too_many_at = len(stream) - len(frame(PING)) + 2
+    frames = FrameCount()
     for begin, end in itertools.pairwise(edges):
-        seen.append(frames.feed(bytearray(stream[begin:end])))
-    assert seen[-1] is False
-    assert frames._idle == MAX_IDLE_FRAMES + 1
+        if begin < too_many_at:
+            assert frames.feed(bytearray(stream[begin:end])) == (end < too_many_at)
 
 
 def test_the_handshake_is_not_counted():
