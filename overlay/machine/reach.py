@@ -285,7 +285,7 @@ class Reach:
         """
         watched = self._graph.watched
         places = {}
-        for peer in watched:
+        for peer in sorted(watched):
             link = self._links.get(peer)
             entry = self._table.get(peer)
             if link is not None and entry is not None:

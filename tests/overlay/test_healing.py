@@ -3,6 +3,11 @@
 `python -m benchmarks.healing` lives through 500 histories.
 """
 
+import os
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
 
 from overlay.machine.redials import FIRST_DIALS
@@ -22,6 +27,34 @@ from tests.overlay.words import witnessed
 def test_the_overlay_heals_after_a_random_history(seed, max_members):
     outcome = live_through(seed, limit_s=300.0, max_members=max_members)
     assert outcome.healed_s is not None, outcome
+
+
+PRINT_A_HISTORY = """
+from overlay.machine.machine import OverlayMachine
+from overlay.simulator.histories import History
+
+handle = OverlayMachine.handle
+
+def print_and_handle(machine, event, now):
+    print(now, machine.table.my_id, type(event).__name__)
+    return handle(machine, event, now)
+
+OverlayMachine.handle = print_and_handle
+History(seed=3, max_members=24).happen()
+"""
+
+
+def test_the_events_of_a_history_do_not_depend_on_the_hash_seed():
+    def events(hash_seed):
+        return subprocess.check_output(
+            [sys.executable, "-c", PRINT_A_HISTORY],
+            cwd=Path(__file__).parents[2],
+            env={**os.environ, "PYTHONHASHSEED": hash_seed},
+        ).splitlines()
+
+    first = events("1")
+    assert len(first) > 100
+    assert events("2") == first
 
 
 def test_a_dead_member_is_found_by_a_peer_that_has_taken_over_its_address(make_world):
