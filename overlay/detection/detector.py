@@ -260,7 +260,7 @@ class Detector:
         time, extend the suspicion timeouts by that time, because this peer may have been cut off.
         """
         if now - self._last_message_at > self._max_quiet_s:
-            self._extend_timeouts(now - self._last_message_at)
+            self._extend_timeouts(now - self._last_message_at, now)
         self._last_message_at = now
 
     @property
@@ -307,21 +307,24 @@ class Detector:
         if self._known.take_doubted():
             self.health.doubted()
 
-    def excuse(self, stalled_s: float) -> None:
+    def excuse(self, stalled_s: float, now: float) -> None:
         """This process did not run for `stalled_s`, and so could not receive refutations."""
         self.health.lagged(stalled_s)
-        self._extend_timeouts(stalled_s)
+        self._extend_timeouts(stalled_s, now)
 
     def reconnected(self, now: float) -> None:
         """This peer was cut off and has a link again. Restart the suspicion timeouts, because the
         refutations that it missed arrive only now."""
         self._timeout_began_at = dict.fromkeys(self._timeout_began_at, now)
 
-    def _extend_timeouts(self, more_s: float) -> None:
+    def _extend_timeouts(self, pause_s: float, now: float) -> None:
+        """Take a pause that ends now out of the timeouts. One that began in the pause restarts.
+
+        `_judge_at` stays, because a member that is judged too early only gets a new time there.
+        """
         self._timeout_began_at = {
-            peer: since + more_s for peer, since in self._timeout_began_at.items()
+            peer: min(since + pause_s, now) for peer, since in self._timeout_began_at.items()
         }
-        self._judge_at = {peer: due + more_s for peer, due in self._judge_at.items()}
 
     def _follow(self, changes: list[Change], now: float) -> None:
         """The table changed: drop the accusations against earlier incarnations, and against members

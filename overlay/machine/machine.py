@@ -194,7 +194,7 @@ class OverlayMachine:
         """The driver must perform the returned effects in order."""
         # If this call comes later than the planned wake-up, this process may have been stalled.
         if now >= self._wake_at:
-            self._excuse_stall(now - self._wake_at)
+            self._excuse_stall(now - self._wake_at, now)
         # Most events are messages, which seldom change the needed links. After any other event,
         # compare the needed links with the existing links again.
         if not isinstance(event, Received):
@@ -438,12 +438,12 @@ class OverlayMachine:
             at = min(at, self._founding.due_at())
         return at
 
-    def _excuse_stall(self, late_s: float) -> None:
+    def _excuse_stall(self, late_s: float, now: float) -> None:
         """Do not count the time in which this process was stalled towards the silence and suspicion
         timeouts."""
         if not self._detector.health.is_held_up(late_s):
             # A small delay is no stall. It only updates the estimate of this process's speed.
             self._detector.health.woke(late_s)
             return
-        self._detector.excuse(late_s)
+        self._detector.excuse(late_s, now)
         self._links.excuse(late_s)

@@ -192,12 +192,32 @@ def test_this_peer_answers_when_two_observers_accuse_it(peer):
 
 def test_time_in_which_this_peer_did_not_run_or_heard_nobody_does_not_count(peer):
     peer.hear(*[peer.against(other) for other in peer.others[:4]])
-    peer.detector.excuse(10.0)
+    peer.now = NOW + 10
+    peer.detector.excuse(10.0, peer.now)
+    peer.detector.run(peer.now)
     assert peer.state(NOW + 10) is State.SUSPECT
     peer.now = NOW + 30  # 20 s in which no neighbour was heard
     peer.detector.listen(peer.now)
     peer.detector.run(peer.now)
     assert peer.state(NOW + 30) is State.SUSPECT
+
+
+def test_a_suspicion_from_the_end_of_an_outage_is_not_extended_by_the_whole_outage(peer):
+    peer.now = back_at = NOW + 3600
+    peer.detector.hear([peer.against(other) for other in peer.others[:2]], "", back_at)
+    peer.detector.listen(back_at)
+    assert peer.state(back_at) is State.SUSPECT
+    assert peer.state(back_at + LAN.suspicion_longest_s) is State.DEAD
+
+
+def test_a_stall_that_also_counts_as_silence_at_most_restarts_a_suspicion(peer):
+    peer.hear(*[peer.against(other) for other in peer.others[:2]])
+    peer.now = back_at = NOW + 3600
+    peer.detector.excuse(3600.0, back_at)
+    peer.detector.listen(back_at)
+    peer.detector.run(back_at)
+    assert peer.state(back_at) is State.SUSPECT
+    assert peer.state(back_at + 10 * LAN.suspicion_longest_s) is State.DEAD
 
 
 def dead(peer, *observers, incarnation=1, refused=True):
