@@ -320,7 +320,7 @@ class Detector:
     def _extend_timeouts(self, pause_s: float, now: float) -> None:
         """Take a pause that ends now out of the timeouts. One that began in the pause restarts.
 
-        `_judge_at` stays, because a member that is judged too early only gets a new time there.
+        `_judge_at` need not move: if it is due before the timeout ends, `_suspect` sets it again.
         """
         self._timeout_began_at = {
             peer: min(since + pause_s, now) for peer, since in self._timeout_began_at.items()

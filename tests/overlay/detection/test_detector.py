@@ -190,34 +190,44 @@ def test_this_peer_answers_when_two_observers_accuse_it(peer):
     assert peer.detector.health.score == 1
 
 
-def test_time_in_which_this_peer_did_not_run_or_heard_nobody_does_not_count(peer):
-    peer.hear(*[peer.against(other) for other in peer.others[:4]])
-    peer.now = NOW + 10
-    peer.detector.excuse(10.0, peer.now)
-    peer.detector.run(peer.now)
-    assert peer.state(NOW + 10) is State.SUSPECT
-    peer.now = NOW + 30  # 20 s in which no neighbour was heard
-    peer.detector.listen(peer.now)
-    peer.detector.run(peer.now)
-    assert peer.state(NOW + 30) is State.SUSPECT
+@pytest.fixture
+def timeout_s(peer):
+    """The subject's suspicion timeout, after two observers have accused it at NOW."""
+    peer.hear(*[peer.against(other) for other in peer.others[:2]])
+    return peer.detector.wake_at() - NOW
+
+
+def test_time_in_which_this_peer_heard_nobody_does_not_count(peer, timeout_s):
+    assert peer.state(NOW + timeout_s - 0.5) is State.SUSPECT
+    peer.now = back_at = peer.now + 20
+    peer.detector.listen(back_at)
+    assert peer.state(back_at + 0.4) is State.SUSPECT
+    assert peer.state(back_at + 0.6) is State.DEAD
+
+
+def test_time_in_which_this_peer_did_not_run_does_not_count(peer, timeout_s):
+    peer.detector.excuse(60.0, NOW + 61)
+    peer.detector.run(NOW + 61)
+    stretched_s = peer.detector.health.patience * timeout_s
+    assert peer.detector.wake_at() == pytest.approx(NOW + 60 + stretched_s)
+
+
+def test_a_stall_that_also_counts_as_silence_at_most_restarts_a_suspicion(peer, timeout_s):
+    peer.now = back_at = NOW + 3600
+    peer.detector.excuse(3600.0, back_at)
+    peer.detector.listen(back_at)
+    stretched_s = peer.detector.health.patience * timeout_s
+    assert peer.state(back_at + stretched_s - 0.1) is State.SUSPECT
+    assert peer.state(back_at + stretched_s + 0.1) is State.DEAD
 
 
 def test_a_suspicion_from_the_end_of_an_outage_is_not_extended_by_the_whole_outage(peer):
     peer.now = back_at = NOW + 3600
     peer.detector.hear([peer.against(other) for other in peer.others[:2]], "", back_at)
+    dead_at = peer.detector.wake_at()
     peer.detector.listen(back_at)
-    assert peer.state(back_at) is State.SUSPECT
-    assert peer.state(back_at + LAN.suspicion_longest_s) is State.DEAD
-
-
-def test_a_stall_that_also_counts_as_silence_at_most_restarts_a_suspicion(peer):
-    peer.hear(*[peer.against(other) for other in peer.others[:2]])
-    peer.now = back_at = NOW + 3600
-    peer.detector.excuse(3600.0, back_at)
-    peer.detector.listen(back_at)
-    peer.detector.run(back_at)
-    assert peer.state(back_at) is State.SUSPECT
-    assert peer.state(back_at + 10 * LAN.suspicion_longest_s) is State.DEAD
+    assert peer.state(dead_at - 0.1) is State.SUSPECT
+    assert peer.state(dead_at + 0.1) is State.DEAD
 
 
 def dead(peer, *observers, incarnation=1, refused=True):
