@@ -14,7 +14,8 @@ Rules kept here:
 - a tie has no holders, and blames no member. Whole messages then make a new joint model;
 - a member that has to enter again and again, without having been away, is refused for longer each
   time. So a faulty member cannot make the others wait often. Only the entries in an `Agreement`
-  count: a member whose notes name the wrong round can fetch more often, but nobody waits for it;
+  count: a member whose notes name a later round can fetch more often, but the holders do not wait
+  for it;
 - after a network split, an entrant adds what it has learnt meanwhile (`History.own_share`).
 """
 
