@@ -407,7 +407,7 @@ async def test_a_wrong_joint_state_is_refused_and_the_next_holder_is_asked(peers
         assert not whole_exchanges(first)
 
 
-@pytest.mark.parametrize("unlinked_s", [30, 140])
+@pytest.mark.parametrize("unlinked_s", [30, 100])
 async def test_a_run_waits_for_a_missing_link_and_names_the_pair(peers, unlinked_s):
     network = Network(lines_of("abcd"), rounds=40, training={"min_peers": 3})
     async with peers() as start:
@@ -424,6 +424,24 @@ async def test_a_run_waits_for_a_missing_link_and_names_the_pair(peers, unlinked
         assert not any(owner.peer.progress.warnings for owner in network.owners)
         assert bool(whole_exchanges(network.owners[0])) == (unlinked_s > 60)
         assert network.owners[0].plans[-2]["bits"]
+
+
+@pytest.mark.parametrize("unlinked_s", [20, 90])
+async def test_a_lost_link_is_named_only_if_it_stays_away(peers, unlinked_s):
+    network = Network(lines_of("abc"), rounds=80, training={"min_peers": 2})
+    first, _, last = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 2)
+        start.network._is_open = lambda *ends: set(ends) != {"a", "c"}
+        await befall(start, [last], "cut", unlinked_s)
+        del start.network._is_open
+        await end(network.owners)
+        assert sum(row["mixed"] == 1 for row in first.rows) >= 2
+        for owner in network.owners:
+            is_named = any("a and c have no link" in text for _, text in warnings(owner))
+            assert is_named == (unlinked_s > 60)
+            assert not owner.peer.progress.warnings
 
 
 def rounds_with_most(rows_by_id):
@@ -486,7 +504,6 @@ async def test_a_world_ends_with_one_model_a_true_record_and_no_false_warning(pe
             if not 175 < min(truth.values()) < 185:
                 assert (await run_of(owner))["is_complete"] == (min(truth.values()) >= 180)
             for kind, text in warnings(owner):
-                is_of_link = "no link" in text and "no link" in events
                 is_of_fault = text[0] in troubled or (troubled and "no majority" in text)
-                assert kind == "alone" or is_of_link or is_of_fault, text
+                assert kind == "alone" or is_of_fault, text
             assert not owner.peer.progress.warnings

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Collection
 
+import trio
+
+from daemon.job.exchange.links_to_all import FIRST_LINKS_S
 from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.forms import WholeForJoint
@@ -13,7 +17,6 @@ from learner.job.group_plan import Decision
 # A trouble is named when it has lasted this many exchanges. A healthy member that was away needs up
 # to three to become a holder again.
 LASTING = 5
-LASTING_WITHOUT_LINK = 2
 RESTART = "its owner should restart gossipd, and check that machine's memory and line"
 WRONG_ROUND = "{} names rounds that it cannot be in, so exchanges do not wait for it"
 WRONG_TIMES = "{} reports a slowness that no partner has seen, so the plan ignores its times"
@@ -35,6 +38,7 @@ class Troubles:
         # differed from the joint one, and the other exchanges that it missed although it trained.
         self._differed = Counter[str]()
         self._missed = Counter[str]()
+        self._unlinked_since: dict[tuple[str, str], float] = {}
         self.warning = NO_MESSAGE
 
     def add(
@@ -48,20 +52,17 @@ class Troubles:
         """Update `warning` with one exchange. The members `training` have begun a turn since the
         last one."""
         local = self._local
-        # This exchange's troubles, each with the number of exchanges after which it is named.
-        named_after = {self._about(peer, WRONG_ROUND): LASTING for peer in sorted(wrong_rounds)}
-        named_after |= {self._about(peer, WRONG_TIMES): LASTING for peer in decision.disbelieved}
-        for pair in unlinked:
-            names = " and ".join(sorted(map(local.name_of, pair)))
-            named_after[Message(NO_LINK.format(names), LINK_REMEDY)] = LASTING_WITHOUT_LINK
+        troubles = [self._about(peer, WRONG_ROUND) for peer in sorted(wrong_rounds)]
+        troubles += [self._about(peer, WRONG_TIMES) for peer in decision.disbelieved]
         if decision.form == WholeForJoint() and decision.partners:
             names = local.names_of([local.overlay.my_id, *decision.partners])
-            named_after[Message(TIE.format(names), TIE_REMEDY)] = LASTING
-        self._lasted = Counter({trouble: self._lasted[trouble] + 1 for trouble in named_after})
+            troubles.append(Message(TIE.format(names), TIE_REMEDY))
+        self._lasted = Counter({trouble: self._lasted[trouble] + 1 for trouble in troubles})
 
-        lasting = [
-            trouble for trouble in named_after if self._lasted[trouble] >= named_after[trouble]
-        ]
+        lasting = [trouble for trouble, count in self._lasted.items() if count >= LASTING]
+        for pair in self._overdue_links(unlinked):
+            names = " and ".join(sorted(map(local.name_of, pair)))
+            lasting.append(Message(NO_LINK.format(names), LINK_REMEDY))
         self._count_outsiders(decision, {*training} - {*wrong_rounds})
         for member in sorted(self._differed | self._missed):
             if self._differed[member] >= LASTING:
@@ -71,6 +72,17 @@ class Troubles:
         lasting = lasting[:MAX_NAMED]
         remedies = dict.fromkeys(remedy for trouble in lasting for remedy in trouble.remedies)
         self.warning = Message("; ".join(trouble.text for trouble in lasting), *remedies)
+
+    def _overdue_links(self, unlinked: Collection[tuple[str, str]]) -> list[tuple[str, str]]:
+        """Return the pairs that have had the time to open a link.
+
+        This counts seconds, because many short exchanges can pass during one dial. A run's first
+        round has already waited that long.
+        """
+        now = trio.current_time()
+        began = -math.inf if self._local.progress.position.round == 0 else now
+        self._unlinked_since = {pair: self._unlinked_since.get(pair, began) for pair in unlinked}
+        return [pair for pair in unlinked if now - self._unlinked_since[pair] >= FIRST_LINKS_S]
 
     def _count_outsiders(self, decision: Decision, training: set[str]) -> None:
         """Update `_differed` and `_missed`.
