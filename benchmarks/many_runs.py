@@ -2,7 +2,7 @@
 
     python -m benchmarks.many_runs [--runs N] [--peers N]
 
-The founder's script trains N runs of a linear model with 5 rounds each, and the partners follow by
+The leader's script trains N runs of a linear model with 5 rounds each, and the partners follow by
 --train. "between" is the time from the end of a run to the first step of the next, at the founder.
 The other figures are the founder's too, after the first runs and after the last. The exit code is 0
 if no time between two runs is above 2 s.

@@ -31,10 +31,10 @@ from learner.script.shared_model import layout_of, stored_layout
 MISSED = "this run has ended without this peer, and a neighbour has given its model"
 NOT_USABLE = (
     "this run has ended without this peer, and a neighbour's model of it does not fit this"
-    " script's, or is not finite. Use the same script as the founder"
+    " script's, or is not finite. Use the same script as the leader"
 )
 DELETED = (
-    "the run has ended, and its model is no longer stored here. To train it anew, its founder"
+    "the run has ended, and its model is no longer stored here. To train it anew, its leader"
     " starts the script with gossipd run --fresh"
 )
 

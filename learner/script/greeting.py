@@ -43,7 +43,7 @@ UNCORRECTED = (
 )
 NO_RUN = (
     "the network trains {}, but this script does not ask for it. It needs gossipd 0.5.0 or later,"
-    " and the same calls of gossipd.config and gossipd.attach as the founder's script"
+    " and the same calls of gossipd.config and gossipd.attach as the leader's script"
 )
 TOO_OLD_FOR_DELAY = "with training.delay, it needs gossipd 0.6.0 or later in its environment"
 NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"

@@ -47,10 +47,10 @@ INHERITED = "GOSSIPD_CONFIG_OF_PARENT"
 # leader may start its command a little later than the other owners.
 NEXT_EXPERIMENT_S = 30.0
 FOR_NEXT_EXPERIMENT = (
-    f"no experiment is being trained. Unless the founder begins one within {NEXT_EXPERIMENT_S:g} s,"
+    f"no experiment is being trained. Unless the leader begins one within {NEXT_EXPERIMENT_S:g} s,"
     " with gossipd run, this script goes through the last one"
 )
-FOR_STARTING_LEADER = "the founder's script is starting; its values come when it attaches"
+FOR_STARTING_LEADER = "the leader's script is starting; its values come when it attaches"
 OLD_DAEMON = "this daemon is too old for gossipd.config and for named runs; upgrade it"
 METHOD_NOT_FOUND = "method_not_found"
 TRUTH_VALUES = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
@@ -119,7 +119,7 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
         _declared = DeclaredConfig(values, followed)
     chosen = declared | flag_values | {key: _widened(values[key], declared[key]) for key in values}
     # Write the values into the namespace. With a `source`, this prints those that it replaces.
-    source = "the founder's experiment" if followed else "--set"
+    source = "the leader's experiment" if followed else "--set"
     positional.set_values(chosen, source="" if inherited else source)
     return chosen
 
@@ -264,16 +264,16 @@ def _check_leader_values(values: Config, declared: Config) -> None:
         shown = config_in_words({key: value})
         if key not in declared:
             raise Refused(
-                f"the founder's experiment has {shown}, but this script's gossipd.config has no"
-                " such key. Use the same script as the founder"
+                f"the leader's experiment has {shown}, but this script's gossipd.config has no"
+                " such key. Use the same script as the leader"
             )
         if type(_widened(value, declared[key])) is not type(declared[key]):
             needs_float_default = type(value) is float and type(declared[key]) is int
             remedy = f", with the default {declared[key]}.0" if needs_float_default else ""
             raise Refused(
-                f"the founder's experiment has {shown}, but this script's gossipd.config takes"
+                f"the leader's experiment has {shown}, but this script's gossipd.config takes"
                 f" {TYPE_NAMES[type(declared[key])]} there. Use the same script as the"
-                f" founder{remedy}"
+                f" leader{remedy}"
             )
 
 

@@ -17,10 +17,10 @@ from gossipd.script.terminal import say
 
 NO_STEP = (
     "no step was taken: {run} had ended already, so this script has its old model{differences}. To"
-    " repeat the whole experiment, the founder would use gossipd run --fresh"
+    " repeat the whole experiment, the leader would use gossipd run --fresh"
 )
 GOES_ON = (
-    "{run} goes on from its stored model{differences}. To train anew, the founder starts the script"
+    "{run} goes on from its stored model{differences}. To train anew, the leader starts the script"
     " with gossipd run --fresh"
 )
 MISSED = "no step was taken: the others have trained {run} without this peer's records"

@@ -77,7 +77,7 @@ def test_a_mistyped_flag_is_one_line(monkeypatch):
     ]
 
 
-def test_only_the_named_arguments_of_a_founder_are_shared(monkeypatch, daemon, tmp_path):
+def test_only_the_named_arguments_of_a_leader_are_shared(monkeypatch, daemon, tmp_path):
     daemon({"leads": True})
     set_flags(monkeypatch, epochs="5")
     args = argparse.Namespace(lr=0.5, epochs=3, data="/scans")
@@ -92,7 +92,7 @@ def test_a_partner_reads_which_of_its_arguments_are_replaced(daemon, capsys):
     gossipd.config(args, "lr", "epochs")
     assert args.lr == 0.25
     assert capsys.readouterr().err == (
-        "gossipd: the founder's experiment gives lr=0.25, in place of this script's lr=0.5\n"
+        "gossipd: the leader's experiment gives lr=0.25, in place of this script's lr=0.5\n"
     )
 
 
@@ -122,7 +122,7 @@ def test_without_a_daemon_a_script_has_its_own_values_in_plain_types(tmp_path):
     assert are_equal(values, {"lr": 0.5, "epochs": 3})
 
 
-def test_a_partner_gets_the_founders_values_and_keeps_its_further_ones(daemon):
+def test_a_partner_gets_the_leaders_values_and_keeps_its_further_ones(daemon):
     daemon({"reason": "alice has not begun"}, {"config": {"lr": 1, "epochs": 9}})
     assert are_equal(gossipd.config(**DEFAULTS), DEFAULTS | {"lr": 1.0, "epochs": 9})
     assert are_equal(module.declared_config().values, {"lr": 1, "epochs": 9})
@@ -143,7 +143,7 @@ def test_a_partner_gets_nothing_that_it_has_not_declared(daemon, values, message
         gossipd.config(**DEFAULTS)
 
 
-def test_a_finished_partner_waits_while_the_founders_script_loads(monkeypatch, daemon):
+def test_a_finished_partner_waits_while_the_leaders_script_loads(monkeypatch, daemon):
     monkeypatch.setattr(module, "NEXT_EXPERIMENT_S", 0.0)
     old = {"config": {"lr": 0.5}, "is_idle": True}
     daemon(old | {"is_leader_starting": True}, {"config": {"lr": 0.25}, "experiment": 9})

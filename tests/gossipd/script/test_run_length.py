@@ -58,7 +58,7 @@ class Daemon:
 @pytest.mark.parametrize(
     ("steps", "rounds_and_local_steps"), [(600, (60, 10)), (605, (60, 10)), (7, (1, 7))]
 )
-def test_the_founder_s_script_decides(monkeypatch, capsys, steps, rounds_and_local_steps):
+def test_the_leader_s_script_decides(monkeypatch, capsys, steps, rounds_and_local_steps):
     assert Daemon(min_peers=2).planned(monkeypatch, steps) == rounds_and_local_steps
     rounds, local_steps = rounds_and_local_steps
     assert re.search(f"{rounds} rounds? of {local_steps} steps", capsys.readouterr().err)
