@@ -68,6 +68,8 @@ class Dispatcher:
             return
         if kind == "link.down":
             self._local.greeted_by.discard(data["peer"])
+        if kind in ("link.down", "member.left", "member.dead", "member.expired"):
+            self._local.unlinked_since.pop(data["peer"], None)  # the next link gets its full time
         if kind == "link.down" and self._may_return(data):
             self._local.view.on_lost(data["peer"])  # unlike `forget`, this keeps its last notes
         elif kind in ("link.down", "member.dead", "member.expired"):

@@ -409,6 +409,7 @@ async def test_a_wrong_joint_state_is_refused_and_the_next_holder_is_asked(peers
 
 @pytest.mark.parametrize("unlinked_s", [30, 100])
 async def test_a_run_waits_for_a_missing_link_and_names_the_pair(peers, unlinked_s):
+    """The minute of waiting counts, so the warning does not take a second one."""
     network = Network(lines_of("abcd"), rounds=40, training={"min_peers": 3})
     async with peers() as start:
         start.network._is_open = lambda *ends: set(ends) != {"c", "d"}
@@ -426,13 +427,14 @@ async def test_a_run_waits_for_a_missing_link_and_names_the_pair(peers, unlinked
         assert network.owners[0].plans[-2]["bits"]
 
 
-@pytest.mark.parametrize("unlinked_s", [20, 90])
-async def test_a_lost_link_is_named_only_if_it_stays_away(peers, unlinked_s):
+@pytest.mark.parametrize(("round", "unlinked_s"), [(0, 30), (2, 20), (2, 90)])
+async def test_a_lost_link_is_named_only_if_it_stays_away(peers, round, unlinked_s):
     network = Network(lines_of("abc"), rounds=80, training={"min_peers": 2})
     first, _, last = network.owners
     async with peers() as start:
         await begin(start, network.owners)
-        await reach(first, 2)
+        await first.peer.until_state("training")
+        await reach(first, round)
         start.network._is_open = lambda *ends: set(ends) != {"a", "c"}
         await befall(start, [last], "cut", unlinked_s)
         del start.network._is_open
@@ -442,6 +444,24 @@ async def test_a_lost_link_is_named_only_if_it_stays_away(peers, unlinked_s):
             is_named = any("a and c have no link" in text for _, text in warnings(owner))
             assert is_named == (unlinked_s > 60)
             assert not owner.peer.progress.warnings
+
+
+async def test_a_short_later_run_names_the_missing_link_without_waiting_again(peers):
+    network = Network(lines_of("abc"), rounds=3, training={"min_peers": 2})
+    later = Network(lines_of("abc"), rounds=4, training={"min_peers": 2, "start": "fresh"})
+    first = network.owners[0]
+    async with peers() as start:
+        start.network._is_open = lambda *ends: set(ends) != {"b", "c"}
+        await begin(start, network.owners)
+        await finish(network.owners)
+        for owner in network.owners:
+            owner.script.kill()
+            owner.has_ended = False
+        await first.peer.job.submit(later.job)
+        await trio.sleep(55)
+        for owner in network.owners:
+            named = [row for row in owner.peer.saw("train.warning") if "no link" in row["reason"]]
+            assert [row["round"] for row in named] == [1, 1]
 
 
 def rounds_with_most(rows_by_id):

@@ -14,8 +14,9 @@ from learner.job.sections.plan import DAMPING_SINCE
 from learner.job.settings import Job
 
 LINKS_S = 5.0  # how long a round waits for links that it has just asked for
-# How long a run's first round waits. Two members behind routers first have to find a relay.
-FIRST_LINKS_S = 60.0
+# A link is *overdue* if it has been missing this long. Two members behind routers first have to
+# find a relay.
+OVERDUE_S = 60.0
 
 
 async def link_with_all(local: LocalPeer, job: Job, *, is_wanted: bool) -> None:
@@ -35,29 +36,38 @@ async def link_with_all(local: LocalPeer, job: Job, *, is_wanted: bool) -> None:
             await local.changed()
 
 
-def unlinked(local: LocalPeer) -> set[str]:
+def _unlinked(local: LocalPeer) -> set[str]:
     """Return the live members that would train with this peer, but have no link to it."""
     willing = local.trainers.live_others() - local.members.left_out
     return willing.intersection(local.overlay.graph.learners()) - local.overlay.links.keys()
+
+
+def check_links(local: LocalPeer) -> set[str]:
+    """Note since when each link has been missing, and return the members whose link is overdue."""
+    now = trio.current_time()
+    unlinked = _unlinked(local)
+    for peer in unlinked:
+        local.unlinked_since.setdefault(peer, now)
+    return {peer for peer in unlinked if now >= local.unlinked_since[peer] + OVERDUE_S}
 
 
 async def await_first_links(local: LocalPeer) -> None:
     """Before a run's first round, wait for the missing links to the other members.
 
     Without all links, a plan cannot compress. Whole models would then fill the lines, and hold up
-    the opening of those links. A member whose link was already missing at the start of the last run
-    is not awaited.
+    the opening of those links. A link that is already overdue, as in a later run, is not awaited.
     """
     me = local.name_of(local.overlay.my_id)
-    with local.doing(None) as status, trio.move_on_after(FIRST_LINKS_S):
-        while not local.pause and (missing := unlinked(local) - local.never_linked):
+    overdue = check_links(local)
+    with local.doing(None) as status, trio.move_on_after(OVERDUE_S):
+        while not local.pause and (missing := _unlinked(local) - overdue):
             reason = f"there is no link between {me} and {local.names_of(missing)} yet"
             status.change(Activity(State.WAITING, reason))
             local.send_state()  # the partners do not wait for a silent peer
             with trio.move_on_after(REPORT_S):
-                while not local.pause and missing <= unlinked(local):
+                while not local.pause and missing <= _unlinked(local):
                     await local.changed()
-    local.never_linked = unlinked(local)
+            overdue = check_links(local)
 
 
 def choose_graph(local: LocalPeer, job: Job) -> None:

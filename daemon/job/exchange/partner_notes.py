@@ -134,8 +134,8 @@ def unlinked_pairs(
 ) -> list[tuple[str, str]]:
     """Return the pairs of members that both train, but have no link to each other.
 
-    `unlinked` are the members to which this peer has no link. It has no notes from them, so they
-    count as training if another member's note names them as a partner.
+    `unlinked` are the members whose link to this peer is overdue. It has no notes from them, so
+    they count as training if another member's note names them as a partner.
     """
     training = {name for note in notes.values() for name in note.partners}
     pairs = [(me, peer) for peer in sorted(unlinked) if short(peer) in training]

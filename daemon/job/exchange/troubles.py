@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Collection
 
-import trio
-
-from daemon.job.exchange.links_to_all import FIRST_LINKS_S
 from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.forms import WholeForJoint
@@ -38,7 +34,6 @@ class Troubles:
         # differed from the joint one, and the other exchanges that it missed although it trained.
         self._differed = Counter[str]()
         self._missed = Counter[str]()
-        self._unlinked_since: dict[tuple[str, str], float] = {}
         self.warning = NO_MESSAGE
 
     def add(
@@ -50,7 +45,7 @@ class Troubles:
         unlinked: Collection[tuple[str, str]],
     ) -> None:
         """Update `warning` with one exchange. The members `training` have begun a turn since the
-        last one."""
+        last one. The links of the pairs `unlinked` are overdue, so these are named at once."""
         local = self._local
         troubles = [self._about(peer, WRONG_ROUND) for peer in sorted(wrong_rounds)]
         troubles += [self._about(peer, WRONG_TIMES) for peer in decision.disbelieved]
@@ -60,7 +55,7 @@ class Troubles:
         self._lasted = Counter({trouble: self._lasted[trouble] + 1 for trouble in troubles})
 
         lasting = [trouble for trouble, count in self._lasted.items() if count >= LASTING]
-        for pair in self._overdue_links(unlinked):
+        for pair in unlinked:
             names = " and ".join(sorted(map(local.name_of, pair)))
             lasting.append(Message(NO_LINK.format(names), LINK_REMEDY))
         self._count_outsiders(decision, {*training} - {*wrong_rounds})
@@ -72,17 +67,6 @@ class Troubles:
         lasting = lasting[:MAX_NAMED]
         remedies = dict.fromkeys(remedy for trouble in lasting for remedy in trouble.remedies)
         self.warning = Message("; ".join(trouble.text for trouble in lasting), *remedies)
-
-    def _overdue_links(self, unlinked: Collection[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Return the pairs that have had the time to open a link.
-
-        This counts seconds, because many short exchanges can pass during one dial. A run's first
-        round has already waited that long.
-        """
-        now = trio.current_time()
-        began = -math.inf if self._local.progress.position.round == 0 else now
-        self._unlinked_since = {pair: self._unlinked_since.get(pair, began) for pair in unlinked}
-        return [pair for pair in unlinked if now - self._unlinked_since[pair] >= FIRST_LINKS_S]
 
     def _count_outsiders(self, decision: Decision, training: set[str]) -> None:
         """Update `_differed` and `_missed`.

@@ -136,8 +136,8 @@ class LocalPeer:
         # By member: the number of the experiment in which a first round has waited in vain for that
         # member's training script.
         self.waited_in_vain: dict[str, int] = {}
-        # The members for whose link the start of the last run has waited in vain.
-        self.never_linked: set[str] = set()
+        # By member: the Trio time since which the link to it is missing (`exchange.links_to_all`).
+        self.unlinked_since: dict[str, float] = {}
         self.sites = Sites(overlay, store, self.remember)  # which member stands for which site
         self.sizes = SiteSizes()  # the sites' numbers of training records
         self.notice_authors = 0  # how many members have notices in this job

@@ -345,7 +345,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     - `lacks_kernels`: whether the sender cannot load numba, and so needs whole messages.
     - `partners`: the members that train with the sender, by the beginnings of their ids.
     - `refused`: those of them that may not fetch the joint state now (`learner.job.agreement`).
-    - `unlinked`: the members to which the sender needs a link, and has none.
+    - `unlinked`: the members to which the sender has needed a link for a minute, in vain.
     - `max_s`, `min_rate`: the sender's longest recent turn, and its lowest bytes per second in a
       turn. Members wait for each other, so the sender's turn includes the time of the slowest one.
       A member that claims to be much slower is not believed (`learner.job.member_state`).
