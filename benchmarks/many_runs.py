@@ -3,8 +3,8 @@
     python -m benchmarks.many_runs [--runs N] [--peers N]
 
 The leader's script trains N runs of a linear model with 5 rounds each, and the partners follow by
---train. "between" is the time from the end of a run to the first step of the next, at the founder.
-The other figures are the founder's too, after the first runs and after the last. The exit code is 0
+--train. "between" is the time from the end of a run to the first step of the next, at the leader.
+The other figures are the leader's too, after the first runs and after the last. The exit code is 0
 if no time between two runs is above 2 s.
 """
 
@@ -38,7 +38,7 @@ for number in range(int(sys.argv[1])):
         loss.backward()
         optimizer.step()
         peer.step(loss=loss)
-    if sys.argv[2:]:  # the founder waits while it is measured
+    if sys.argv[2:]:  # the leader waits while it is measured
         input(f"{between_s}\\n")
     ended_at = time.monotonic()
 """
@@ -70,21 +70,21 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def measure(folder: Path, *, runs: int, peers: int) -> list[Figures]:
-    """Train all runs, and return the founder's figures after each."""
+    """Train all runs, and return the leader's figures after each."""
     script = folder / "train.py"
     script.write_text(SCRIPT)
     command = [sys.executable, str(script), str(runs)]
     with ExitStack() as stack:
-        founder = stack.enter_context(local_peer("founder", folder / "founder"))
+        leader = stack.enter_context(local_peer("leader", folder / "leader"))
         job = {"model": {"name": "script"}, "training": {"min_peers": peers}}
-        founder.call("job.submit", job=job)
+        leader.call("job.submit", job=job)
         for number in range(1, peers):
-            flags = ["--join", founder.ticket, "--train", shell.join(command)]
+            flags = ["--join", leader.ticket, "--train", shell.join(command)]
             stack.enter_context(local_peer(f"p{number}", folder / f"p{number}", flags))
-        wait_until(lambda: len(founder.call("overlay.members")) == peers, LINK_S, "the members")
+        wait_until(lambda: len(leader.call("overlay.members")) == peers, LINK_S, "the members")
         process = subprocess.Popen(
-            [*command, "founder"],
-            env=os.environ | {"GOSSIPD_DATA_DIR": str(founder.data_dir), "OMP_NUM_THREADS": "1"},
+            [*command, "leader"],
+            env=os.environ | {"GOSSIPD_DATA_DIR": str(leader.data_dir), "OMP_NUM_THREADS": "1"},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=stack.enter_context((folder / "script.log").open("wb")),
@@ -96,7 +96,7 @@ def measure(folder: Path, *, runs: int, peers: int) -> list[Figures]:
         assert process.stdout is not None
         figures = []
         for line in process.stdout:
-            figures.append({"between, s": float(line), **_costs(founder)})
+            figures.append({"between, s": float(line), **_costs(leader)})
             print(file=process.stdin, flush=True)
         if process.wait():
             raise RuntimeError(f"the script has failed: {(folder / 'script.log').read_text()}")

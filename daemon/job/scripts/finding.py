@@ -45,7 +45,7 @@ from learner.job.settings import Experiment, Job
 MAX_ENDING_S = 120.0  # a guess at how much longer than this peer others evaluate and save a model
 NO_JOB = "the network has no job yet; it begins when the founder types: gossipd run SCRIPT"
 BUILT_IN = (
-    "the network's job trains a built-in model. To train scripts, its founder submits a job with"
+    "the network's job trains a built-in model. To train scripts, its leader submits a job with"
     ' model.name = "script"'
 )
 HAS_TOTALS = (
