@@ -68,8 +68,9 @@ class Dispatcher:
             return
         if kind == "link.down":
             self._local.greeted_by.discard(data["peer"])
-        if kind in ("link.down", "member.left", "member.dead", "member.expired"):
-            self._local.unlinked_since.pop(data["peer"], None)  # the next link gets its full time
+        # A member that was away, or only suspected, gets the full time to link again.
+        if kind == "link.up" or kind.startswith("member."):
+            self._local.unlinked_since.pop(data["peer"], None)
         if kind == "link.down" and self._may_return(data):
             self._local.view.on_lost(data["peer"])  # unlike `forget`, this keeps its last notes
         elif kind in ("link.down", "member.dead", "member.expired"):

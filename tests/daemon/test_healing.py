@@ -427,25 +427,49 @@ async def test_a_run_waits_for_a_missing_link_and_names_the_pair(peers, unlinked
         assert network.owners[0].plans[-2]["bits"]
 
 
-@pytest.mark.parametrize(("round", "unlinked_s"), [(0, 30), (2, 20), (2, 90)])
-async def test_a_lost_link_is_named_only_if_it_stays_away(peers, round, unlinked_s):
-    network = Network(lines_of("abc"), rounds=80, training={"min_peers": 2})
-    first, _, last = network.owners
+async def unlink_a_and_c(start, lasts_s):
+    start.network._is_open = lambda *ends: set(ends) != {"a", "c"}
+    start.cut_off()  # ends a split, and closes the link
+    await trio.sleep(lasts_s)
+    del start.network._is_open
+
+
+@pytest.mark.parametrize(("round", "losses_s"), [(0, [30]), (2, [20, 20]), (2, [90])], ids=str)
+async def test_a_lost_link_is_named_only_if_it_stays_away(peers, round, losses_s):
+    network = Network(lines_of("abc"), rounds=100, training={"min_peers": 2})
+    first = network.owners[0]
     async with peers() as start:
         await begin(start, network.owners)
         await first.peer.until_state("training")
         await reach(first, round)
-        start.network._is_open = lambda *ends: set(ends) != {"a", "c"}
-        await befall(start, [last], "cut", unlinked_s)
-        del start.network._is_open
+        for lasts_s in losses_s:
+            rows_before = len(first.rows)
+            await unlink_a_and_c(start, lasts_s)
+            assert any(row["mixed"] == 1 for row in first.rows[rows_before:])
+            await trio.sleep(50)
         await end(network.owners)
-        assert sum(row["mixed"] == 1 for row in first.rows) >= 2
         for owner in network.owners:
             is_named = any("a and c have no link" in text for _, text in warnings(owner))
-            assert is_named == (unlinked_s > 60)
+            assert is_named == (max(losses_s) > 60)
             assert not owner.peer.progress.warnings
 
 
+async def test_the_last_link_after_a_long_split_gets_time_to_open(peers):
+    network = Network(lines_of("abcd"), rounds=120, training={"min_peers": 2})
+    first = network.owners[0]
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 2)
+        start.cut_off("c", "d")
+        await trio.sleep(70)
+        await unlink_a_and_c(start, 40)
+        assert [len(owner.peer.overlay.links) for owner in network.owners] == [2, 3, 2, 3]
+        await end(network.owners)
+        for owner in network.owners:
+            assert "no link" not in str(warnings(owner))
+
+
+@pytest.mark.gate
 async def test_a_short_later_run_names_the_missing_link_without_waiting_again(peers):
     network = Network(lines_of("abc"), rounds=3, training={"min_peers": 2})
     later = Network(lines_of("abc"), rounds=4, training={"min_peers": 2, "start": "fresh"})

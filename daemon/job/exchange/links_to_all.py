@@ -42,8 +42,8 @@ def _unlinked(local: LocalPeer) -> set[str]:
     return willing.intersection(local.overlay.graph.learners()) - local.overlay.links.keys()
 
 
-def check_links(local: LocalPeer) -> set[str]:
-    """Note since when each link has been missing, and return the members whose link is overdue."""
+def overdue_links(local: LocalPeer) -> set[str]:
+    """Return the members whose link is overdue. Starts the clock of each newly missing link."""
     now = trio.current_time()
     unlinked = _unlinked(local)
     for peer in unlinked:
@@ -58,7 +58,7 @@ async def await_first_links(local: LocalPeer) -> None:
     the opening of those links. A link that is already overdue, as in a later run, is not awaited.
     """
     me = local.name_of(local.overlay.my_id)
-    overdue = check_links(local)
+    overdue = overdue_links(local)
     with local.doing(None) as status, trio.move_on_after(OVERDUE_S):
         while not local.pause and (missing := _unlinked(local) - overdue):
             reason = f"there is no link between {me} and {local.names_of(missing)} yet"
@@ -67,7 +67,7 @@ async def await_first_links(local: LocalPeer) -> None:
             with trio.move_on_after(REPORT_S):
                 while not local.pause and missing <= _unlinked(local):
                     await local.changed()
-            overdue = check_links(local)
+            overdue = overdue_links(local)
 
 
 def choose_graph(local: LocalPeer, job: Job) -> None:

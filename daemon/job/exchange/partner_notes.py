@@ -130,15 +130,15 @@ def state_in(note: Conditions, members: Collection[str]) -> MemberState:
 
 
 def unlinked_pairs(
-    notes: Mapping[str, Conditions], *, me: str, unlinked: Collection[str]
+    notes: Mapping[str, Conditions], *, me: str, overdue: Collection[str]
 ) -> list[tuple[str, str]]:
     """Return the pairs of members that both train, but have no link to each other.
 
-    `unlinked` are the members whose link to this peer is overdue. It has no notes from them, so
+    `overdue` are the members whose link to this peer is overdue. It has no notes from them, so
     they count as training if another member's note names them as a partner.
     """
     training = {name for note in notes.values() for name in note.partners}
-    pairs = [(me, peer) for peer in sorted(unlinked) if short(peer) in training]
+    pairs = [(me, peer) for peer in sorted(overdue) if short(peer) in training]
     for first, second in combinations(sorted(notes.keys() - {me}), 2):
         if short(second) in notes[first].unlinked and short(first) in notes[second].unlinked:
             pairs.append((first, second))

@@ -34,9 +34,9 @@ from daemon.job.exchange.joint_states import JointStates
 from daemon.job.exchange.line_rates import LineRates
 from daemon.job.exchange.links_to_all import (
     await_first_links,
-    check_links,
     choose_graph,
     link_with_all,
+    overdue_links,
 )
 from daemon.job.exchange.own_times import OwnTimes
 from daemon.job.exchange.partner_notes import PartnerNotes, state_in, unlinked_pairs
@@ -397,8 +397,8 @@ class Planner:
         partners = local.view.partners(local.train_state(), linked, lead=lead)
         return [peer for peer in partners if not self._gathering.is_slow(peer)]
 
-    def _check_links(self) -> list[str]:
-        return sorted(check_links(self._local)) if self._is_with_all else []
+    def _overdue_links(self) -> list[str]:
+        return sorted(overdue_links(self._local)) if self._is_with_all else []
 
     def _all_speak(self, version: int) -> bool:
         overlay = self._local.overlay
@@ -431,7 +431,7 @@ class Planner:
             lacks_kernels=self._has_kernels is False,
             partners=tuple(map(short, partners)),
             refused=tuple(map(short, sorted(refused | self._notes.impossible))),
-            unlinked=tuple(map(short, self._check_links())),
+            unlinked=tuple(map(short, self._overdue_links())),
             max_s=witness.max_s,
             min_rate=witness.min_rate,
         )
@@ -531,7 +531,7 @@ class Planner:
             rounds_left=max(0, self._last_round - self.exchange_round),
             last=self.decision,
         )
-        pairs = unlinked_pairs(notes, me=me, unlinked=self._check_links())
+        pairs = unlinked_pairs(notes, me=me, overdue=self._overdue_links())
         self._troubles.add(
             decision,
             training=self._notes.take_recent_senders(),
