@@ -254,10 +254,8 @@ def test_a_partner_that_starts_first_does_not_take_the_values_of_an_interrupted_
     with running(command, folder, "alice.log"):
         approve(bob, "lr=1", later=True)
         wait_until(lambda: alice.call("train.status")["state"] == "waiting", LIMIT_S, "a script")
-        wait_until(
-            lambda: not bob.call("script.config")["is_idle"], LIMIT_S, "the leader's script"
-        )
-    wait_until(lambda: bob.call("script.config")["is_idle"], LIMIT_S, "the founder's end")
+        wait_until(lambda: not bob.call("script.config")["is_idle"], LIMIT_S, "the leader's script")
+    wait_until(lambda: bob.call("script.config")["is_idle"], LIMIT_S, "the leader's end")
     code = "import gossipd; print(gossipd.config(lr=0))"
     partner = script(bob, code=code)
     says(folder, "bob", "no experiment is being trained")
