@@ -56,7 +56,7 @@ from overlay.wire.messages import (
     Want,
 )
 
-__all__ = ["Blob", "DataLink", "FetchFailed", "Interrupted", "Progress", "Speeds", "displaces"]
+__all__ = ["Blob", "DataLink", "FetchFailed", "Interrupted", "Progress", "Speeds"]
 
 MAX_REQUESTS = 8
 # The limit for requests that were sent ahead. They mostly wait, so they are counted separately. It
@@ -101,15 +101,6 @@ def speed(count: int, began: float) -> float | None:
     """
     passed_s = trio.current_time() - began
     return count / passed_s if count >= LARGE_BYTES and passed_s else None
-
-
-def displaces(version: int, other: int) -> bool:
-    """Whether a request for `version` ends the upload of version `other` of the same stream.
-
-    The sender does not report that, so the receiver must cancel its fetch itself. The previous and
-    the next version go on, because a receiver may ask for one version while it fetches another.
-    """
-    return abs(version - other) != 1
 
 
 class DataLink:
@@ -333,12 +324,20 @@ class DataLink:
         others = [upload.want for upload in self._uploads.values() if not upload.is_over]
         if want.request in self._uploads or _is_full(others, ahead=want.ahead):
             raise WireError("too many requests")
+        # A new request ends the other uploads of its stream. Only an upload of the previous or next
+        # version goes on, because a receiver may ask for one version while it fetches another.
         for other in others:
             is_same_stream = (other.scope, other.stream) == (want.scope, want.stream)
-            if is_same_stream and displaces(want.version, other.version):
-                self._end_upload(self._uploads[other.request])
+            if is_same_stream and abs(other.version - want.version) != 1:
+                self._displace(self._uploads[other.request])
         upload = self._uploads[want.request] = Upload(want, self._has_checksums)
         nursery.start_soon(self._upload, upload)
+
+    def _displace(self, upload: Upload) -> None:
+        """End an upload, and tell the receiver if it would otherwise wait for the rest."""
+        if upload.is_incomplete:
+            self._sender.decline(upload.want, "a later request has replaced this one")
+        self._end_upload(upload)
 
     async def _upload(self, upload: Upload) -> None:
         """Answer one Want: wait for the blob, and hand the answer to the sending task."""

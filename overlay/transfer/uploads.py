@@ -2,7 +2,7 @@
 
 Rules kept here:
 - only the task `Sender.run` waits for the connection, so the link's reader never does;
-- the messages of this end's fetches go first, in their order. The uploads are served round-robin;
+- queued messages, such as Wants, go first, in their order. The uploads are served round-robin;
 - an upload makes its next message when the connection can take it, so nothing piles up for a
   receiver that does not read.
 """
@@ -31,6 +31,8 @@ STALLED_S = 30.0
 # relay, has blocked for 48 s while its buffers were full. A long limit does no harm, because the
 # connection itself notices when the other side is gone.
 BLOCKED_S = 180.0
+# Beyond this many queued messages, Declines are dropped. A link's open transfers need far fewer.
+MAX_QUEUED = 256
 
 NO_DATA = memoryview(b"")
 
@@ -65,9 +67,14 @@ class Upload:
         return self._answer is not None or bool(self._offsets)
 
     @property
+    def is_incomplete(self) -> bool:
+        """Whether its answer or some of its chunks have not been sent."""
+        return not self._is_answered or self.has_messages
+
+    @property
     def is_over(self) -> bool:
         """Whether its last message is on its way, so that the receiver may already ask for more."""
-        return self._is_answered and not self.stays and not self.has_messages
+        return not self.is_incomplete and not self.stays
 
     @property
     def is_large(self) -> bool:
@@ -128,14 +135,19 @@ class Upload:
 class Sender:
     def __init__(self, socket: DataSocket) -> None:
         self._socket = socket
-        self._fetch_messages: deque[bytes] = deque()
+        self._queued: deque[bytes] = deque()
         self._rotation: dict[Upload, None] = {}  # the uploads with messages, as an ordered set
         self._has_work = trio.Event()
 
     def send(self, message: bytes) -> None:
-        """Queue an encoded message of one of this end's fetches, such as a Want."""
-        self._fetch_messages.append(message)
+        """Queue an encoded message, such as a Want."""
+        self._queued.append(message)
         self.wake()
+
+    def decline(self, want: Want, reason: str) -> None:
+        """Queue a Decline for an upload that has ended, unless the receiver does not read."""
+        if len(self._queued) < MAX_QUEUED:
+            self.send(DATA.encode(Decline(want.request, reason)))
 
     def add(self, upload: Upload) -> None:
         """Keep an upload in the rotation until it has sent all its messages."""
@@ -160,9 +172,7 @@ class Sender:
         while True:
             await self._has_work.wait()
             is_written = False  # so write at least once, and go on until nothing is half sent
-            while (
-                self._fetch_messages or self._rotation or not is_written or self._socket.is_pinged
-            ):
+            while self._queued or self._rotation or not is_written or self._socket.is_pinged:
                 with trio.move_on_after(BLOCKED_S) as blocked:
                     is_written = await self._write_next(on_sent)
                 if blocked.cancelled_caught:
@@ -170,7 +180,7 @@ class Sender:
             self._has_work = trio.Event()
 
     async def _write_next(self, on_sent: Callable[[Upload], None]) -> bool:
-        """Send the waiting messages of fetches, and messages of the next upload, for a short time.
+        """Send the queued messages, and messages of the next upload, for a short time.
 
         Returns whether the connection has taken all bytes of the messages that were begun.
         """
@@ -181,8 +191,8 @@ class Sender:
         def messages() -> Iterator[Message]:
             nonlocal has_sent
             while True:
-                if self._fetch_messages:
-                    yield self._fetch_messages.popleft(), NO_DATA
+                if self._queued:
+                    yield self._queued.popleft(), NO_DATA
                 elif upload is not None and upload in self._rotation and upload.has_messages:
                     has_sent = True
                     yield upload.take()

@@ -25,7 +25,7 @@ from learner.job.damping import Scaling
 from learner.job.forms import MixingRow
 from learner.protocol.channel import Buffer
 from overlay.identity.ids import short
-from overlay.transfer.data_link import FetchFailed, displaces
+from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
@@ -111,14 +111,6 @@ class Incoming:
             self.deleted_bytes += request.arrived_bytes
             if request.transfer is not None:
                 request.transfer.give_up(trio.current_time())
-
-    def cancel_displaced(self, version: int, stream: str) -> None:
-        """End the open requests that the neighbour drops when it is asked for round `version`, so
-        that they can be made again. A peer that goes back to an earlier round has such requests."""
-        for request in list(self.requests.values()):
-            is_open = request.stream == stream and request.received is None
-            if is_open and displaces(version, request.version):
-                self.cancel(request.version)
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,7 +270,6 @@ class Inbox:
         # A request that was made ahead may have guessed the wrong stream. Then replace it.
         if request is None or (request.stream != stream and not request.is_announced):
             incoming.cancel(version)
-            incoming.cancel_displaced(version, stream)
             request = Request(version, stream)
             incoming.requests[version] = request
             self._nursery.start_soon(self._fetch, peer, incoming, request)

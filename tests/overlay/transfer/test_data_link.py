@@ -9,7 +9,7 @@ import trio
 
 from overlay.transfer.assembly import CHUNK_START, Assembly, read_head
 from overlay.transfer.data_link import MAX_AHEAD, MAX_REQUESTS, Blob, DataLink, FetchFailed
-from overlay.transfer.uploads import BLOCKED_S, MAX_RETRIES, STALLED_S
+from overlay.transfer.uploads import BLOCKED_S, MAX_QUEUED, MAX_RETRIES, STALLED_S
 from overlay.wire.codec import WireError
 from overlay.wire.messages import (
     AT_ONCE_SINCE,
@@ -238,6 +238,31 @@ def test_a_newer_want_cancels_the_older_upload(run, manual_peer):
             assert {chunk.request for chunk in chunks} == {2}
 
     run(main, jump=False, limit_s=20)
+
+
+@pytest.mark.parametrize(("later", "is_replaced"), [(3, True), (6, True), (5, False), (7, False)])
+def test_a_fetch_that_a_later_request_replaces_fails_at_once(run, joined, later, is_replaced):
+    async def fetch(link, name, version):
+        try:
+            offer, _ = await link.fetch("job", "round", version, check=fits, ahead=True)
+            results[name] = offer.version
+        except FetchFailed as error:
+            results[name] = str(error)
+
+    async def main():
+        blobs = Blobs(round=b"data")
+        blobs.gate = trio.Event()
+        async with joined(Blobs(), blobs) as (link, *_), trio.open_nursery() as nursery:
+            nursery.cancel_scope.deadline = trio.current_time() + STALLED_S / 2
+            for name, version in (("first", 6), ("later", later)):
+                nursery.start_soon(fetch, link, name, version)
+                await trio.sleep(1)
+            blobs.gate.set()
+
+    results = {}
+    run(main)
+    first = "a later request has replaced this one" if is_replaced else 6
+    assert results == {"first": first, "later": later}
 
 
 def test_a_want_of_another_stream_cancels_nothing(run, joined):
@@ -804,6 +829,7 @@ def test_wants_with_unread_answers_do_not_accumulate_tasks(run, manual_peer, str
             assert peer.protocol_error is None
             assert trio.lowlevel.current_statistics().tasks_living - before <= 8
             assert len(peer.link._uploads) <= 3  # two wait, and one is being written
+            assert len(peer.link._sender._queued) <= MAX_QUEUED
 
     run(main)
 

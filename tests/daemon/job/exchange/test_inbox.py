@@ -86,29 +86,6 @@ async def test_a_newer_round_cancels_an_older_transfer(make, links, clock):
 
 
 @pytest.mark.parametrize(
-    ("between", "has_arrived", "requests"), [(3, False, 2), (5, False, 1), (3, True, 1)]
-)
-async def test_a_request_that_the_neighbour_has_dropped_is_made_again(
-    make, links, clock, between, has_arrived, requests
-):
-    """A peer that was cut off in its turn to round 6 goes back to an earlier round."""
-    async with trio.open_nursery() as nursery:
-        inbox = make(nursery)
-        inbox.ask(A, 6)
-        if has_arrived:
-            links.answer(A, 6, offer(6))
-        await trio.testing.wait_all_tasks_blocked()
-        inbox.ask(A, between)
-        await trio.testing.wait_all_tasks_blocked()
-        inbox.pull(A, 6)
-        await trio.testing.wait_all_tasks_blocked()
-        if not has_arrived:
-            links.answer(A, 6, offer(6))
-    assert links.asked.count((A, 6)) == requests
-    assert inbox.got(A, 6)
-
-
-@pytest.mark.parametrize(
     "answer", [FetchFailed("gone"), offer(3, layout="another"), offer(3, size_bytes=800)]
 )
 async def test_a_failed_or_refused_message_is_not_requested_again(make, links, clock, answer):
