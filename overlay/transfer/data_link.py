@@ -267,7 +267,7 @@ class DataLink:
             fetch.assembly.space(message.offset, len(message.data))[:] = message.data
             self._arrived(fetch, message)
             self._report_progress()
-        else:  # a second answer
+        elif not fetch.ended.is_set():  # a second answer, before the last chunk
             fetch.fail(FetchFailed("the sender cancelled the transfer"))
 
     def _place(self, start: memoryview, size: int) -> memoryview | None:
@@ -334,7 +334,7 @@ class DataLink:
         nursery.start_soon(self._upload, upload)
 
     def _displace(self, upload: Upload) -> None:
-        """End an upload, and tell the receiver if it would otherwise wait for the rest."""
+        """End an upload, and tell the receiver if its answer or chunks are still due."""
         if upload.is_incomplete:
             self._sender.decline(upload.want, "a later request has replaced this one")
         self._end_upload(upload)

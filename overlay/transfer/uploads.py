@@ -68,7 +68,7 @@ class Upload:
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether its answer or some of its chunks have not been sent."""
+        """Whether its answer is not known yet, or something waits to be sent."""
         return not self._is_answered or self.has_messages
 
     @property

@@ -297,7 +297,7 @@ class Offer(Packed, frozen=True, tag="offer"):
 
 
 class Decline(Packed, frozen=True, tag="decline"):
-    """The sender cannot provide the requested blob, for this reason."""
+    """The sender does not provide the requested blob, or the rest of it, for this reason."""
 
     request: int
     reason: Text

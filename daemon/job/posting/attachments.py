@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -37,6 +38,8 @@ class Attachments:
     def __init__(self, local: LocalPeer, data_dir: Path) -> None:
         self._local = local
         self._folder = data_dir / "columns"  # also holds code
+        # One download for each hash at a time, because a second request would replace the first.
+        self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
 
     async def detached(self, job: Job) -> Job:
         """Store the parts of a job that are too long, and return it with their hashes instead.
@@ -128,8 +131,12 @@ class Attachments:
 
     async def _fetch_if_missing(self, digest: str) -> bool:
         """Return whether this peer has the attachment afterwards."""
-        if await trio.to_thread.run_sync(self._read_verified, digest) is not None:
-            return True
+        async with self._locks[digest]:
+            stored = await trio.to_thread.run_sync(self._read_verified, digest)
+            return stored is not None or await self._download(digest)
+
+    async def _download(self, digest: str) -> bool:
+        """Ask one neighbour after the other, and return whether one has given the attachment."""
         overlay = self._local.overlay
         for peer in sorted(overlay.links):
             if overlay.version_of(peer) < FIRST_VERSION:

@@ -227,11 +227,12 @@ def test_a_newer_want_cancels_the_older_upload(run, manual_peer):
             for _ in range(3):
                 assert (await peer.receive()).request == 1
             await peer.send(Want(2, "job", "model", 3))
-            late = 0
+            late = []
             while not isinstance(message := await peer.receive(), Offer):
-                late += 1
+                late.append(message)
             assert message.request == 2
-            assert late < 8  # chunks that were in the pipe already
+            assert len(late) < 9  # the Decline, and chunks that were in the pipe already
+            assert [message.request for message in late if isinstance(message, Decline)] == [1]
             await peer.send(Accept(2))
             chunks = [await peer.receive() for _ in range(20)]
             assert b"".join(chunk.data for chunk in chunks) == data

@@ -2,6 +2,7 @@ import hashlib
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from daemon.job.posting.attachments import MAX_KEPT, STREAM, Attachments
 from learner.job.reading import job_from_table
@@ -20,8 +21,11 @@ class Neighbour:
     def __init__(self, given, version=13):
         self.links = {"other": None}
         self.given, self.version_of = given, lambda peer: version
+        self.requests = 0
 
     async def fetch(self, peer, scope, stream, number, *, check):
+        self.requests += 1
+        await trio.testing.wait_all_tasks_blocked()
         blob = await self.given.provide(SimpleNamespace(scope=scope, stream=stream))
         check(SimpleNamespace(size_bytes=len(blob.data)))
         assert stream == STREAM
@@ -40,6 +44,17 @@ async def test_columns_that_are_too_many_follow_the_job_by_their_hash(tmp_path):
     other = attachments(tmp_path / "other", Neighbour(author))
     assert await other.whole(small, pytest.fail) == job
     assert await attachments(tmp_path / "other").whole(small, pytest.fail) == job  # it is kept
+
+
+async def test_callers_at_the_same_time_share_one_download(tmp_path):
+    author = attachments(tmp_path / "author")
+    small = await author.detached(job_from_table({"data": {"columns": COLUMNS}}, source="job"))
+    neighbour = Neighbour(author)
+    other = attachments(tmp_path / "other", neighbour)
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(other._fetch_if_missing, small.data.attached)
+    assert neighbour.requests == 1
 
 
 async def test_few_columns_stay_in_the_job(tmp_path):
