@@ -152,6 +152,8 @@ def test_a_relay_goes_on_without_a_code_and_connects_both_versions(released):
         assert relay["network"] == north.facts["network"]
         south = released.start("South", released.commit)
         wait_until(lambda: north.peer_id in links(south), LIMIT_S, "a link through the relay")
+        # Only the target of a call needs a link to the relay, so North's may open later.
+        wait_until(lambda: north.call("relay.list")[0]["linked"], LIMIT_S, "a link to the relay")
         now = {"relays": north.call("relay.list")}
         assert not differences(released.commit, {"relays": released.relays}, now)
         ticket = north.call("network.invite", site="West")["ticket"]
