@@ -266,6 +266,23 @@ def test_a_fetch_that_a_later_request_replaces_fails_at_once(run, joined, later,
     assert results == {"first": first, "later": later}
 
 
+def test_a_decline_after_a_complete_blob_is_ignored(run, manual_peer):
+    async def fetch(link):
+        results.append(bytes((await link.fetch("job", "model", 1, check=fits))[1]))
+
+    async def main():
+        async with manual_peer() as peer, trio.open_nursery() as nursery:
+            nursery.start_soon(fetch, peer.link)
+            want = await peer.receive()
+            # Without a pause between them, as if one read had brought both.
+            peer.link._deliver_to_fetch(offer_of(b"", want.request))
+            peer.link._deliver_to_fetch(Decline(want.request, "too late"))
+
+    results = []
+    run(main)
+    assert results == [b""]
+
+
 def test_a_want_of_another_stream_cancels_nothing(run, joined):
     async def main():
         blobs = Blobs(one=content(600_000, 1), two=content(600_000, 2))
