@@ -41,6 +41,7 @@ from daemon.job.bases.job_base import provide_piece
 from daemon.job.bases.pieces import is_piece
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.attachments import STREAM as ATTACHMENTS
+from daemon.job.posting.attachments import DownloadLocks
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.participation import JobEntry, Participation
@@ -138,12 +139,14 @@ class Catalogue:
         # This peer's state in the first job.
         self._local = LocalPeer(overlay, store, events, self.sent, ReservedSteps(), timeline)
         self.bases = BaseDirectory(config.bases_dir)
+        self._download_locks = DownloadLocks()
         self.first = LocalJob(
             self._local,
             config,
             start_learner(config),
             self._places,
             self.bases,
+            self._download_locks,
             make_extension=self._application.extend,
             protocols=self._live_protocols,
             older=lambda: self.versions.older,
@@ -261,6 +264,7 @@ class Catalogue:
             start_learner,
             self._places,
             self.bases,
+            self._download_locks,
             make_extension=self._application.extend,
             protocols=self._live_protocols,
             older=lambda: self.versions.older,

@@ -25,7 +25,7 @@ from daemon.job.life import State, Status
 from daemon.job.monitors.absences import watch_absences
 from daemon.job.monitors.early_end import EarlyEnd
 from daemon.job.posting.attachments import STREAM as ATTACHMENTS
-from daemon.job.posting.attachments import Attachments
+from daemon.job.posting.attachments import Attachments, DownloadLocks
 from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, JobRejected
 from daemon.job.posting.final_models import FinalModels
@@ -90,6 +90,7 @@ class LocalJob:
         start_learner: StartLearner,
         places: Places,
         bases: BaseDirectory,
+        download_locks: DownloadLocks,
         make_extension: MakeExtension,
         protocols: Callable[[], Mapping[str, int]],
         older: Callable[[], frozenset[str]],
@@ -98,8 +99,8 @@ class LocalJob:
         """Build the components of the job.
 
         - `config`: the owner's settings for this job, and its id.
-        - `places`, `bases`: the right to run a learner, and the directory of bases. All jobs of
-          this peer share them.
+        - `places`, `bases`, `download_locks`: the right to run a learner, the directory of bases,
+          and the locks of attachments. All jobs of this peer share them.
         - `protocols`: returns the members' protocol versions.
         - `older`: returns the members whose releases are too old for studies.
         - `first`: for an added job, this peer's state in the network's first job.
@@ -112,7 +113,7 @@ class LocalJob:
         # Keeps a resubmitted copy of the job from overtaking a newer job.
         self._submitting = trio.Lock()
         # How the job, its attachments (column descriptions and code) and the orders get here.
-        self.attachments = Attachments(local, config.data_dir)
+        self.attachments = Attachments(local, config.data_dir, download_locks)
         self.notices = Notices(local, self.id)
         authors = Authors(config.learner.jobs_from, local.overlay, self.id)
         self.authors = authors

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections import defaultdict
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -29,17 +30,21 @@ STREAM = "columns"  # the name under which peers request any attachment, also co
 MAX_BYTES = 1 << 23  # 8 MiB; a larger attachment is not fetched
 MAX_KEPT = 20  # files; overflow rule: the oldest is deleted
 RETRY_S = 5.0
+OFFER_S = 60.0  # a neighbour that has not answered after this time is given up
 FIRST_VERSION = 13  # the first protocol version with attachments
+
+DownloadLocks = WeakValueDictionary[str, trio.Lock]
+"""A lock for each hash that is being downloaded, because a second request would replace the first.
+All jobs of a peer share the locks, because they share its links."""
 
 
 class Attachments:
     """The attachments that are stored in a data directory."""
 
-    def __init__(self, local: LocalPeer, data_dir: Path) -> None:
+    def __init__(self, local: LocalPeer, data_dir: Path, locks: DownloadLocks) -> None:
         self._local = local
         self._folder = data_dir / "columns"  # also holds code
-        # One download for each hash at a time, because a second request would replace the first.
-        self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+        self._locks = locks
 
     async def detached(self, job: Job) -> Job:
         """Store the parts of a job that are too long, and return it with their hashes instead.
@@ -131,7 +136,7 @@ class Attachments:
 
     async def _fetch_if_missing(self, digest: str) -> bool:
         """Return whether this peer has the attachment afterwards."""
-        async with self._locks[digest]:
+        async with self._locks.setdefault(digest, trio.Lock()):
             stored = await trio.to_thread.run_sync(self._read_verified, digest)
             return stored is not None or await self._download(digest)
 
@@ -142,15 +147,27 @@ class Attachments:
             if overlay.version_of(peer) < FIRST_VERSION:
                 continue
             try:
-                # The hash is the request's scope. Attachments have no versions, so ask for 0.
-                _, data = await overlay.fetch(peer, digest, STREAM, 0, check=_check_size)
+                raw = await self._fetch_from(peer, digest)
             except FetchFailed:
                 continue
-            raw = bytes(data)
             if hashlib.sha256(raw).hexdigest() == digest:
                 await trio.to_thread.run_sync(self._write, digest, raw)
                 return True
         return False
+
+    async def _fetch_from(self, peer: str, digest: str) -> bytes:
+        """Return what a neighbour sends for a hash. Raises FetchFailed."""
+
+        def check(offer: Offer) -> None:
+            if offer.size_bytes > MAX_BYTES:
+                raise FetchFailed(f"an attachment with {offer.size_bytes} bytes")
+            waiting.deadline = math.inf  # a stalled transfer fails by itself
+
+        with trio.move_on_after(OFFER_S) as waiting:
+            # The hash is the request's scope. Attachments have no versions, so ask for 0.
+            _, data = await self._local.overlay.fetch(peer, digest, STREAM, 0, check=check)
+            return bytes(data)
+        raise FetchFailed(f"it has not answered for {OFFER_S:.0f} s")
 
     def _read_verified(self, digest: str) -> bytes | None:
         """Return an attachment's bytes; None if its file is missing or damaged."""
@@ -179,8 +196,3 @@ def _describe_attachments(job: Job) -> str:
     if job.model.attached:
         parts.append("the job's code")
     return " or ".join(parts)
-
-
-def _check_size(offer: Offer) -> None:
-    if offer.size_bytes > MAX_BYTES:
-        raise FetchFailed(f"an attachment with {offer.size_bytes} bytes")

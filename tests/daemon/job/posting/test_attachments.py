@@ -3,8 +3,9 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+import trio.testing
 
-from daemon.job.posting.attachments import MAX_KEPT, STREAM, Attachments
+from daemon.job.posting.attachments import MAX_KEPT, OFFER_S, STREAM, Attachments, DownloadLocks
 from learner.job.reading import job_from_table
 from learner.schema import SchemaError
 from overlay.transfer.data_link import FetchFailed
@@ -33,7 +34,7 @@ class Neighbour:
 
 
 def attachments(folder, overlay=None):
-    return Attachments(SimpleNamespace(overlay=overlay), folder)
+    return Attachments(SimpleNamespace(overlay=overlay), folder, DownloadLocks())
 
 
 async def test_columns_that_are_too_many_follow_the_job_by_their_hash(tmp_path):
@@ -55,6 +56,45 @@ async def test_callers_at_the_same_time_share_one_download(tmp_path):
         for _ in range(3):
             nursery.start_soon(other._fetch_if_missing, small.data.attached)
     assert neighbour.requests == 1
+
+
+class SlowNeighbours(Neighbour):
+    """One neighbour never answers, and the other needs a long time after its offer."""
+
+    def __init__(self, given):
+        super().__init__(given)
+        self.links = {"silent": None, "slow": None}
+        self.asked_at = []
+
+    async def fetch(self, peer, scope, stream, number, *, check):
+        self.asked_at.append((peer, trio.current_time()))
+        if peer == "silent":
+            await trio.sleep_forever()
+        check(SimpleNamespace(size_bytes=1))
+        await trio.sleep(2 * OFFER_S)
+        return None, self.given
+
+
+def test_two_jobs_ask_one_after_the_other_and_give_up_only_a_silent_neighbour(tmp_path):
+    neighbours = SlowNeighbours(b'"code"')
+    digest = hashlib.sha256(neighbours.given).hexdigest()
+    locks = DownloadLocks()
+
+    async def main():
+        async with trio.open_nursery() as nursery:
+            for name in ("one", "two"):
+                job = Attachments(SimpleNamespace(overlay=neighbours), tmp_path / name, locks)
+                nursery.start_soon(job._fetch_if_missing, digest)
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert neighbours.asked_at == [
+        ("silent", 0),
+        ("slow", OFFER_S),
+        ("silent", 3 * OFFER_S),
+        ("slow", 4 * OFFER_S),
+    ]
+    assert len(list(tmp_path.glob(f"*/columns/{digest}.json"))) == 2
+    assert not locks
 
 
 async def test_few_columns_stay_in_the_job(tmp_path):

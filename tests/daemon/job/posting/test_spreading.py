@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from daemon.events import EventLog
-from daemon.job.posting.attachments import Attachments
+from daemon.job.posting.attachments import Attachments, DownloadLocks
 from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.posted_job import digest_of
@@ -53,7 +53,7 @@ class SpreadingPeer:
             JobBoard(()),
             Authors("issuer", self.overlay),
             lambda: self.posted.append(self.jobs.board.posted.run),
-            Attachments(local, self.folder),
+            Attachments(local, self.folder, DownloadLocks()),
         )
 
     def revoke(self, member):
