@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import math
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -30,7 +29,7 @@ STREAM = "columns"  # the name under which peers request any attachment, also co
 MAX_BYTES = 1 << 23  # 8 MiB; a larger attachment is not fetched
 MAX_KEPT = 20  # files; overflow rule: the oldest is deleted
 RETRY_S = 5.0
-OFFER_S = 60.0  # a neighbour that has not answered after this time is given up
+SILENT_S = 60.0  # a neighbour that sends nothing of an attachment for this long is given up
 FIRST_VERSION = 13  # the first protocol version with attachments
 
 DownloadLocks = WeakValueDictionary[str, trio.Lock]
@@ -136,9 +135,14 @@ class Attachments:
 
     async def _fetch_if_missing(self, digest: str) -> bool:
         """Return whether this peer has the attachment afterwards."""
+        if await self._is_stored(digest):
+            return True
         async with self._locks.setdefault(digest, trio.Lock()):
-            stored = await trio.to_thread.run_sync(self._read_verified, digest)
-            return stored is not None or await self._download(digest)
+            # The caller that had the lock may have downloaded it.
+            return await self._is_stored(digest) or await self._download(digest)
+
+    async def _is_stored(self, digest: str) -> bool:
+        return await trio.to_thread.run_sync(self._read_verified, digest) is not None
 
     async def _download(self, digest: str) -> bool:
         """Ask one neighbour after the other, and return whether one has given the attachment."""
@@ -158,16 +162,16 @@ class Attachments:
     async def _fetch_from(self, peer: str, digest: str) -> bytes:
         """Return what a neighbour sends for a hash. Raises FetchFailed."""
 
-        def check(offer: Offer) -> None:
-            if offer.size_bytes > MAX_BYTES:
-                raise FetchFailed(f"an attachment with {offer.size_bytes} bytes")
-            waiting.deadline = math.inf  # a stalled transfer fails by itself
+        def keep_waiting(received_bytes: int, size_bytes: int) -> None:
+            waiting.deadline = trio.current_time() + SILENT_S
 
-        with trio.move_on_after(OFFER_S) as waiting:
+        with trio.move_on_after(SILENT_S) as waiting:
             # The hash is the request's scope. Attachments have no versions, so ask for 0.
-            _, data = await self._local.overlay.fetch(peer, digest, STREAM, 0, check=check)
+            _, data = await self._local.overlay.fetch(
+                peer, digest, STREAM, 0, check=_check_size, progress=keep_waiting
+            )
             return bytes(data)
-        raise FetchFailed(f"it has not answered for {OFFER_S:.0f} s")
+        raise FetchFailed(f"it has sent nothing for {SILENT_S:.0f} s")
 
     def _read_verified(self, digest: str) -> bytes | None:
         """Return an attachment's bytes; None if its file is missing or damaged."""
@@ -196,3 +200,8 @@ def _describe_attachments(job: Job) -> str:
     if job.model.attached:
         parts.append("the job's code")
     return " or ".join(parts)
+
+
+def _check_size(offer: Offer) -> None:
+    if offer.size_bytes > MAX_BYTES:
+        raise FetchFailed(f"an attachment with {offer.size_bytes} bytes")

@@ -5,7 +5,7 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.job.posting.attachments import MAX_KEPT, OFFER_S, STREAM, Attachments, DownloadLocks
+from daemon.job.posting.attachments import MAX_KEPT, SILENT_S, STREAM, Attachments, DownloadLocks
 from learner.job.reading import job_from_table
 from learner.schema import SchemaError
 from overlay.transfer.data_link import FetchFailed
@@ -24,7 +24,7 @@ class Neighbour:
         self.given, self.version_of = given, lambda peer: version
         self.requests = 0
 
-    async def fetch(self, peer, scope, stream, number, *, check):
+    async def fetch(self, peer, scope, stream, number, *, check, progress):
         self.requests += 1
         await trio.testing.wait_all_tasks_blocked()
         blob = await self.given.provide(SimpleNamespace(scope=scope, stream=stream))
@@ -59,19 +59,20 @@ async def test_callers_at_the_same_time_share_one_download(tmp_path):
 
 
 class SlowNeighbours(Neighbour):
-    """One neighbour never answers, and the other needs a long time after its offer."""
+    """One neighbour never answers, and the other sends slowly."""
 
     def __init__(self, given):
         super().__init__(given)
         self.links = {"silent": None, "slow": None}
         self.asked_at = []
 
-    async def fetch(self, peer, scope, stream, number, *, check):
+    async def fetch(self, peer, scope, stream, number, *, check, progress):
         self.asked_at.append((peer, trio.current_time()))
         if peer == "silent":
             await trio.sleep_forever()
-        check(SimpleNamespace(size_bytes=1))
-        await trio.sleep(2 * OFFER_S)
+        for received in range(4):
+            await trio.sleep(SILENT_S / 2)
+            progress(received + 1, 4)
         return None, self.given
 
 
@@ -89,12 +90,21 @@ def test_two_jobs_ask_one_after_the_other_and_give_up_only_a_silent_neighbour(tm
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
     assert neighbours.asked_at == [
         ("silent", 0),
-        ("slow", OFFER_S),
-        ("silent", 3 * OFFER_S),
-        ("slow", 4 * OFFER_S),
+        ("slow", SILENT_S),
+        ("silent", 3 * SILENT_S),
+        ("slow", 4 * SILENT_S),
     ]
     assert len(list(tmp_path.glob(f"*/columns/{digest}.json"))) == 2
     assert not locks
+
+
+async def test_a_job_that_has_the_file_does_not_wait_for_another_jobs_download(tmp_path):
+    locks = DownloadLocks()
+    author = Attachments(SimpleNamespace(), tmp_path, locks)
+    small = await author.detached(job_from_table({"data": {"columns": COLUMNS}}, source="job"))
+    # A task that asks for a lock that it holds gets a RuntimeError, so this cannot hang.
+    async with locks.setdefault(small.data.attached, trio.Lock()):
+        assert await author._fetch_if_missing(small.data.attached)
 
 
 async def test_few_columns_stay_in_the_job(tmp_path):
