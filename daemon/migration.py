@@ -16,7 +16,8 @@ The versions:
 - 3: each notice has a row of its own. Before, a job had one list of them;
 - 4: checkpoints have format 2 (`learner.metadata.checkpoint_contents`). Those of format 1 stay
   readable, so nothing is converted;
-- 5: notices can have a signature for their job. Those without one stay valid.
+- 5: notices can have a signature for their job. Those without one stay valid;
+- 6: that of 0.8.0. Nothing is converted.
 """
 
 from __future__ import annotations
@@ -41,7 +42,16 @@ log = logging.getLogger("gossipd")
 
 # The version of each release's data directory. Up to 0.5.0, several releases have shared one
 # version.
-DATA_VERSIONS = {"0.1.0": 2, "0.2.0": 2, "0.3.0": 2, "0.4.0": 3, "0.5.0": 3, "0.6.0": 4, "0.7.0": 5}
+DATA_VERSIONS = {
+    "0.1.0": 2,
+    "0.2.0": 2,
+    "0.3.0": 2,
+    "0.4.0": 3,
+    "0.5.0": 3,
+    "0.6.0": 4,
+    "0.7.0": 5,
+    "0.8.0": 6,
+}
 VERSION = max(DATA_VERSIONS.values())
 # The store's key for the version of which a copy was kept. With it, an interrupted conversion does
 # not make the copy again from half-converted data.

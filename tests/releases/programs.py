@@ -49,6 +49,7 @@ RELEASES = (
     Release("20fd53d9", "0.4.0", 20),
     Release("e15a8e4d", "0.5.0", 21),
     Release("623938d7", "0.6.0", 22),
+    Release("b7cd5bc0", "0.7.0", 23),
 )
 COMMITS = tuple(release.commit for release in RELEASES)
 

@@ -12,7 +12,14 @@ from tests.releases.recordings import recording_of, without
 
 UNNAMED = 0
 # A daemon of these releases names the version in a new job.
-NAMED_BY_RELEASE = {"f1725ee7": 3, "eed4b687": 5, "20fd53d9": 5, "e15a8e4d": 6, "623938d7": 6}
+NAMED_BY_RELEASE = {
+    "f1725ee7": 3,
+    "eed4b687": 5,
+    "20fd53d9": 5,
+    "e15a8e4d": 6,
+    "623938d7": 6,
+    "b7cd5bc0": 7,
+}
 PREPARATION = {"0410fba": 1, "10f101a": 1, "0396abb": UNNAMED, **NAMED_BY_RELEASE}
 
 

@@ -28,7 +28,15 @@ from learner.job.sections.study import STUDIES_SINCE
 ANNOUNCED_SINCE = 18  # the first protocol version whose members announce their release
 EARLIER_RELEASES = "0.1.0"
 # The protocol version of each release since ANNOUNCED_SINCE, the oldest first.
-PROTOCOLS = {"0.2.0": 18, "0.3.0": 19, "0.4.0": 20, "0.5.0": 21, "0.6.0": 22, "0.7.0": 23}
+PROTOCOLS = {
+    "0.2.0": 18,
+    "0.3.0": 19,
+    "0.4.0": 20,
+    "0.5.0": 21,
+    "0.6.0": 22,
+    "0.7.0": 23,
+    "0.8.0": 23,
+}
 # A member that has not announced its release within this time is assumed to be too old to do so.
 # It is a guess at how long a notice travels through a busy network.
 SILENT_S = 30.0

@@ -148,7 +148,8 @@ def test_a_resting_job_keeps_its_series_and_has_its_time_when_all_rest(node):
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
 @pytest.mark.parametrize(
-    "commit", ["0396abb", "f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7", TODAY]
+    "commit",
+    ["0396abb", "f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7", "b7cd5bc0", TODAY],
 )
 def test_the_alert_of_each_release_fires_only_if_a_job_is_late(node, tmp_path, commit):
     tests = []
