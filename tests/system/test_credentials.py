@@ -21,11 +21,11 @@ import torch, gossipd
 
 if sys.stdin.isatty():  # make it the controlling terminal, as a shell has
     os.close(os.open(os.ttyname(0), os.O_RDWR))
-config = gossipd.config(hf_token=sys.argv[1], max_tokens=8)
+config = gossipd.config(**{sys.argv[2]: sys.argv[1]}, max_tokens=8)
 peer = gossipd.attach(torch.nn.Linear(1, 1))
 while not peer.finished:
     peer.step(loss=1.0)
-print(config["hf_token"])
+print(config[sys.argv[2]])
 """
 
 
@@ -37,9 +37,9 @@ def pair(network, monkeypatch):
     return network.start("ann", "--job", str(network.folder / "job.toml")), network.start("bob")
 
 
-def start_script(peer, token, terminal=None):
+def start_script(peer, token, terminal=None, key="hf_token"):
     return subprocess.Popen(
-        [sys.executable, peer.data_dir.parent / "train.py", token],
+        [sys.executable, peer.data_dir.parent / "train.py", token, key],
         env=os.environ | {"GOSSIPD_DATA_DIR": str(peer.data_dir)},
         stdin=terminal or subprocess.DEVNULL,
         stdout=subprocess.PIPE,
@@ -70,6 +70,21 @@ def test_on_a_terminal_it_leaves_only_after_a_yes(pair):
                 script.kill()
                 os.close(terminal)
                 os.close(keyboard)
+
+
+def test_a_doubtful_value_is_warned_of_once_and_its_run_is_found_by_it(pair):
+    ann, bob = pair
+    models = ["Llama-3.2-1B-Instruct-4bit", "Llama-3.2-3B-Instruct-8bit"]
+    warnings = []
+    for model in models:
+        leader = start_script(ann, model, key="model_key")
+        wait_until(lambda m=model: config_at(bob).get("model_key") == m, LIMIT_S, "the config")
+        start_script(bob, "", key="model_key").communicate(timeout=LIMIT_S)
+        warnings.append(leader.communicate(timeout=LIMIT_S)[1].count("might be a secret"))
+    assert warnings == [1, 1]
+    for peer in pair:
+        found = [run["config"]["model_key"] for run in peer.call("job.runs")["runs"]]
+        assert sorted(found) == models
 
 
 def test_without_a_terminal_it_is_warned_of_and_shown_nowhere(pair, tmp_path):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import math
-import sys
 import threading
 import time
 from dataclasses import dataclass
@@ -26,23 +25,16 @@ from gossipd.script.runs.config import (
     set_texts,
     why_await_next_experiment,
 )
+from gossipd.script.runs.config_consent import confirm_config
 from gossipd.script.runs.config_values import run_in_words, why_no_text
-from gossipd.script.runs.credentials import is_credential
 from gossipd.script.runs.run_length import JobFitter
-from gossipd.script.terminal import say
 from gossipd.script.transport.handshake import Hello, Welcome
 from gossipd.script.transport.segments import BYTES_PER_VALUE
-from gossipd.system.console import can_ask
 
 if TYPE_CHECKING:
     from gossipd.api.scripts import FoundRun
 
 FETCH_S = 2.0  # between two requests for the model of a run that has ended without this peer
-HAS_CREDENTIALS = (
-    "the config seems to have a credential ({keys}), and every member of the network gets the"
-    " config. To keep it at home, take it out of gossipd.config or [tool.flwr.app.config], and read"
-    " it from an environment variable"
-)
 NO_CONFIG = (
     "--set has no effect, because the script has not called gossipd.config before gossipd.attach."
     " Declare its settings, as in: config = gossipd.config(lr=0.01)"
@@ -185,7 +177,7 @@ class RunRequest:
         the daemon rejects the job."""
         assert answer["job"] is not None
         uncorrected = hello.why_uncorrected or ""
-        self._confirm_credentials()
+        confirm_config(self._target, self._declared.values)
         try:
             self._fitter.submit(answer["job"], replaces=answer["run"], uncorrected=uncorrected)
         except ControlError as error:
@@ -195,27 +187,6 @@ class RunRequest:
             if self._ask()["run"] == answer["run"]:
                 raise Refused(f"{self} cannot begin: {error}") from None
         return Location(reason=f"{self} begins")
-
-    def _confirm_credentials(self) -> None:
-        """Warn before a config with credentials is sent to the members. On a terminal, also ask for
-        consent, unless they have these values already. Raises Refused or ControlError."""
-        values = self._declared.values
-        keys = [key for key in values if is_credential(key, values[key])]
-        if not keys:
-            return
-        say(HAS_CREDENTIALS.format(keys=", ".join(keys)))
-        if can_ask() and not self._experiment_has(keys):
-            say("send it to all members? [y/N]")
-            if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-                raise wrong_flag("the run has not begun, and its config was not sent")
-        else:
-            say("it is sent now; replace it if the members must not have it")
-
-    def _experiment_has(self, keys: list[str]) -> bool:
-        """Whether the current job has this script's values under these keys."""
-        job = call(self._target, "job.show")["job"] or {}
-        sent = job.get("experiment", {}).get("config", {})
-        return all(sent.get(key) == self._declared.values[key] for key in keys)
 
     def _wait_or_raise(self, error: ControlError) -> Location:
         """After a timeout, make the script wait. Otherwise raise NotRunning or Refused."""

@@ -1,7 +1,7 @@
 import pytest
 
 from gossipd.script.runs.config_values import run_in_words
-from gossipd.script.runs.credentials import HIDDEN, is_credential, without_credentials
+from gossipd.script.runs.credentials import HIDDEN, is_credential, is_doubtful, without_credentials
 
 RANDOM = "a1B2" * 9
 
@@ -14,6 +14,8 @@ RANDOM = "a1B2" * 9
         *(("extra", prefix + RANDOM) for prefix in ("hf_", "ghp_", "sk-proj-", "Bearer ")),
         *((key, "swordfish") for key in ("pwd", "db_pass", "password_db", "api_key_openai")),
         ("token", "s3cr3t-T0k_en-Zx81-qq"),
+        *((key, RANDOM) for key in ("telegram_token", "openai_key", "github_pat", "basic_auth")),
+        ("aws_secret_access_key", f"/{RANDOM}/{RANDOM}"),
         ("storage", "postgresql://optuna:swordfish@db/trials"),
         ("url", "https://example.org/data?token=abc"),
     ],
@@ -21,6 +23,32 @@ RANDOM = "a1B2" * 9
 def test_a_credential_is_recognized_and_not_named(key, value):
     assert is_credential(key, value)
     assert run_in_words("", {key: value}) == f"the run ({key}='{HIDDEN}')"
+    flat_key = f"experiment.config.{key}"
+    assert without_credentials({flat_key: value}) == {flat_key: HIDDEN}
+    assert not is_doubtful(key, value)
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        *((key, "Llama-3.2-1B-Instruct-4bit") for key in ("model_key", "hub_model_key")),
+        *((key, "Llama-3.2-1B-Instruct-4bit") for key in ("token_model", "second_pass")),
+        *((key, RANDOM) for key in ("cache_key", "key", "pat_id", "wandb_run_key", "mask_token")),
+        ("password_column", "pw"),
+        ("api_key_header", "X-Api-Key"),
+        ("use_api_key", "never"),
+        ("pwd", "/home/ann/project"),
+        ("private_key", "~/.ssh/id_rsa"),
+        ("hf_token", "${HF_TOKEN}"),
+        ("voice", "sk-SK-ViktoriaNeural-v2-large"),
+        ("pooling", "token=cls"),
+    ],
+)
+def test_what_only_might_be_a_credential_is_doubtful_and_stays(key, value):
+    assert is_doubtful(key, value)
+    assert run_in_words("", {key: value}) == f"the run ({key}={value!r})"
+    flat = {f"experiment.config.{key}": value}
+    assert without_credentials(flat) == flat
 
 
 @pytest.mark.parametrize(
@@ -43,6 +71,7 @@ def test_a_credential_is_recognized_and_not_named(key, value):
 )
 def test_an_ordinary_value_is_none(key, value):
     assert not is_credential(key, value)
+    assert not is_doubtful(key, value)
 
 
 def test_only_a_config_is_changed_and_only_in_the_copy():
