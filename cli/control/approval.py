@@ -7,6 +7,8 @@ Besides the job itself, an approval can cover three more things:
 - later versions of the job;
 - with secure aggregation (the key `sums`), the members that count towards the smallest group;
 - a lower threshold for small cells.
+
+The flags that approve without a question count only for what was shown (`cli.confirmation`).
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from cli.confirmation import Confirmation, job_subjects
 from cli.control.command import SHORT, Arguments, chosen_run, present
 from cli.control.privacy import secure_sums
 from cli.printable import printable, printable_answer, printable_lines
@@ -24,6 +27,7 @@ from daemon.advice.consent import (
     ASKS_JOB,
     ASKS_MEMBERS,
     LATER_VERSIONS,
+    approval_fingerprint,
     code_to_read,
     on_growth,
     open_threshold,
@@ -39,6 +43,7 @@ from daemon.job_commands import text_with_job
 from daemon.member_names import KnownMember, MemberNames, NameRefused
 from gossipd.api.releases import has_key
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
+from gossipd.system import shell
 
 if TYPE_CHECKING:
     from gossipd.api.approval import BroughtCode, SecureSums, ShownJob
@@ -68,6 +73,7 @@ class _Flags:
     later: bool  # approve later versions too
     yes: bool  # approve without a question
     code_hash: str | None  # approve without a question, if the job's code has this hash
+    shown: str | None  # the fingerprint of what the owner was shown
 
     @classmethod
     def of(cls, arguments: Arguments) -> _Flags:
@@ -79,6 +85,7 @@ class _Flags:
             later=getattr(arguments, "later", False),
             yes=getattr(arguments, "yes", False),
             code_hash=getattr(arguments, "code", None),
+            shown=getattr(arguments, "shown", None),
         )
 
     @property
@@ -92,6 +99,13 @@ def approve_command(target: Target) -> str:
     return text_with_job("gossipctl job approve", target.job)
 
 
+def confirmation_of(target: Target, answer: ShownJob) -> Confirmation:
+    """Return what an approval of the job would confirm now."""
+    subjects = job_subjects("job approve", target, answer["job"].get("name", ""))
+    what = "the job, its members or your data"
+    return Confirmation(subjects, approval_fingerprint(answer), what, approve_command(target))
+
+
 def approve(target: Target, arguments: Arguments) -> None:
     """Run `gossipctl job approve`. Raises ControlError if the owner does not approve."""
     answer = call(target, "job.show")
@@ -99,6 +113,7 @@ def approve(target: Target, arguments: Arguments) -> None:
         present(lambda: answer, lambda _: "there is no job yet", arguments)
         return
     flags = _Flags.of(arguments)
+    confirmation = confirmation_of(target, answer)  # with all members, of which a flag may choose
     if flags.members:
         answer = _with_members(answer, flags.members)
 
@@ -109,7 +124,9 @@ def approve(target: Target, arguments: Arguments) -> None:
         _say_nothing_to_approve(target, answer, flags, arguments)
         return
 
-    params = _get_consent(target, answer, flags)
+    if flags.skips_question or flags.shown:
+        confirmation.check(flags.shown)
+    params = _get_consent(target, answer, flags, confirmation)
     success_text = _success_text(answer, lowers_threshold="least_records" in params)
     # The question would have warned that later versions may have added records.
     if flags.later and flags.skips_question and (growth := on_growth(answer)):
@@ -121,10 +138,12 @@ def approve(target: Target, arguments: Arguments) -> None:
         ),
         arguments,
     )
+    confirmation.note_confirmed()
 
     if with_further_change(target, answer):
         if flags.skips_question:
             raise ControlError(REFUSED, text_with_job(CHANGED_MEANWHILE, target.job))
+        arguments.shown = None  # the next question shows the change
         approve(target, arguments)
 
 
@@ -143,7 +162,9 @@ def _say_nothing_to_approve(
     present(lambda: answer, lambda _: note, arguments)
 
 
-def _get_consent(target: Target, answer: ShownJob, flags: _Flags) -> dict[str, Any]:
+def _get_consent(
+    target: Target, answer: ShownJob, flags: _Flags, confirmation: Confirmation
+) -> dict[str, Any]:
     """Get the owner's consent, from --code, --yes or a question, and return the parameters of
     `job.approve`. Raises ControlError if there is no consent.
     """
@@ -160,8 +181,9 @@ def _get_consent(target: Target, answer: ShownJob, flags: _Flags) -> dict[str, A
     if flags.code_hash:
         params["code"] = flags.code_hash
     elif not flags.yes:
+        confirmation.note_shown()
         if not sys.stdin.isatty():
-            _stop_without_terminal(target, answer, is_full=flags.is_full)
+            _stop_without_terminal(target, answer, flags, confirmation)
         reply = ask_owner(target, answer, input, is_full=flags.is_full)
         if reply not in (*YES, *LATER):
             stays = text_with_job(what_stays(answer), target.job)
@@ -175,12 +197,17 @@ def _get_consent(target: Target, answer: ShownJob, flags: _Flags) -> dict[str, A
     return params
 
 
-def _stop_without_terminal(target: Target, answer: ShownJob, *, is_full: bool) -> NoReturn:
+def _stop_without_terminal(
+    target: Target, answer: ShownJob, flags: _Flags, confirmation: Confirmation
+) -> NoReturn:
     """Describe the job, and raise a ControlError that names the flags which approve it."""
     # Leave out the last paragraph, which is the question.
-    print(question(target, answer, is_full=is_full).rpartition("\n\n")[0])
+    print(question(target, answer, is_full=flags.is_full).rpartition("\n\n")[0])
     job_code = answer.get("code") if answer["unapproved"] else None
     how = f"--code {job_code['hash'][:16]}" if job_code else "--yes"
+    how += f" {confirmation.flag}"
+    if flags.members and (sums := answer["sums"]):  # only these were shown
+        how += f" --members {shell.quote(','.join(member['peer'] for member in sums['members']))}"
     if request := answer.get("lower_threshold"):
         how += f"; to lower your threshold too, add --least-records {request['asked']}"
     raise ControlError(

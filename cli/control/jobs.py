@@ -13,12 +13,14 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cli.control.approval import YES, approve, show_code
+from cli.confirmation import Confirmation, add_shown_flag, job_subjects, shown_param
+from cli.control.approval import YES, approve, confirmation_of, show_code
 from cli.control.catalogue import add_actions
 from cli.control.command import (
     SHORT,
     Arguments,
     Commands,
+    chosen_run,
     plain,
     present,
     shows,
@@ -30,8 +32,10 @@ from cli.control.withdrawal import add_withdrawal_actions
 from cli.job_files import job_in
 from cli.printable import printable_answer
 from cli.tables import number, table
+from daemon.advice.consent import waits_for_owner
 from daemon.job_commands import text_with_job
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
+from gossipd.fingerprints import fingerprint
 
 if TYPE_CHECKING:
     from gossipd.api.approval import NoJob, ShownJob
@@ -44,7 +48,7 @@ def add_commands(commands: Commands) -> None:
     group = commands.group("job", "show, submit, approve or join the network's jobs")
     add_actions(group)
     show = group.add(
-        "show", "show the current job, or that of an earlier run", _show,
+        "show", "show the current job, or that of an earlier run", finding_run(_show),
         "gossipctl job show", "gossipctl job show 3",
     )  # fmt: skip
     takes_run(show)
@@ -59,6 +63,7 @@ def add_commands(commands: Commands) -> None:
         metavar="HASH",
         help="do not ask: you have read the job's code, which has this hash",
     )
+    add_shown_flag(approval, "--yes or --code")
     approval.add_argument("--later", action="store_true", help="approve later versions, too, as"
         " long as the model, the data and the privacy stay the same")  # fmt: skip
     approval.add_argument(
@@ -112,6 +117,7 @@ def _add_scales(commands: Commands) -> None:
     )  # fmt: skip
     for command in (share, agree):
         command.add_argument("--yes", action="store_true", help="do not ask")
+        add_shown_flag(command, "--yes")
 
 
 def ordered(answer: JobOrder) -> str:
@@ -125,7 +131,11 @@ def _submit(target: Target, arguments: Arguments) -> None:
 
 
 def _show(target: Target, arguments: Arguments) -> None:
-    shows("job.show", partial(job, chosen=target.job))(target, arguments)
+    answer = call(target, "job.show", chosen_run(arguments))
+    # With --json, a program reads it, and not the owner.
+    if not arguments.json and answer["job"] is not None and waits_for_owner(answer):
+        confirmation_of(target, answer).note_shown()
+    present(lambda: answer, partial(job, chosen=target.job), arguments)
 
 
 def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
@@ -176,9 +186,11 @@ def _share(target: Target, arguments: Arguments) -> None:
         raise ControlError(REFUSED, message)
     who_gets_them = "Pooled, they go into the job, which also members outside a closed study get."
     question = "Send these rounded figures to the other members?"
-    _confirm(f"{figures(scales_answer)}\n\n{who_gets_them}", question, arguments)
     params = {"run": scales_answer["run"], "figures": scales_answer["figures"]}
+    confirmation = _confirmation(target, "data share", params, "the job or your figures")
+    _confirm(f"{figures(scales_answer)}\n\n{who_gets_them}", question, confirmation, arguments)
     present(lambda: call(target, "data.share", params), lambda _: "sent", arguments)
+    confirmation.note_confirmed()
 
 
 def _agree(target: Target, arguments: Arguments) -> None:
@@ -188,18 +200,30 @@ def _agree(target: Target, arguments: Arguments) -> None:
             "no owner has sent figures yet: gossipctl data share"
         )  # fmt: skip
         raise ControlError(REFUSED, what)
-    _confirm(scales(agreement), "Submit the job with this scale? Training begins anew.", arguments)
-    run = {"run": agreement["run"]}
-    present(lambda: call(target, "data.agree", run), lambda _: "submitted", arguments)
+    proposal = agreement["run"], agreement["changed"]
+    confirmation = _confirmation(target, "data agree", proposal, "the job or the scale")
+    question = "Submit the job with this scale? Training begins anew."
+    _confirm(scales(agreement), question, confirmation, arguments)
+    params = {"run": agreement["run"], **shown_param(agreement)}
+    present(lambda: call(target, "data.agree", params), lambda _: "submitted", arguments)
+    confirmation.note_confirmed()
 
 
-def _confirm(text: str, question: str, arguments: Arguments) -> None:
+def _confirmation(target: Target, command: str, content: object, what: str) -> Confirmation:
+    look_again = text_with_job(f"gossipctl {command}", target.job)
+    return Confirmation(job_subjects(command, target), fingerprint(content), what, look_again)
+
+
+def _confirm(text: str, question: str, confirmation: Confirmation, arguments: Arguments) -> None:
     """Raise ControlError unless the owner agrees, with --yes or in the terminal."""
+    if arguments.yes or arguments.shown:
+        confirmation.check(arguments.shown)
     if arguments.yes:
         return
+    confirmation.note_shown()
     print(text)
     if not sys.stdin.isatty():
-        raise ControlError(USAGE, "to agree without a terminal add --yes")
+        raise ControlError(USAGE, f"to agree without a terminal add --yes {confirmation.flag}")
     if input(f"\n{question} [y/N] ").strip().lower() not in YES:
         raise ControlError(REFUSED, "nothing was sent")
 

@@ -9,18 +9,25 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING
 
+from cli.confirmation import Confirmation, add_shown_flag, job_subjects, shown_param
 from cli.control.approval import YES, approve_command
 from cli.control.command import Arguments, Commands, present
 from cli.printable import printable
-from cli.without_daemon import also_without_daemon
-from gossipd.client import Target, call
+from cli.without_daemon import also_without_daemon, local_data_dir
+from daemon.job_commands import text_with_job
+from gossipd.client import REFUSED, ControlError, Target, call
+from gossipd.fingerprints import fingerprint
 
 if TYPE_CHECKING:
-    from gossipd.api.jobs import Withdrawal
+    from gossipd.api.jobs import DataCopies, Withdrawal
 
 NOT_SENT = (
     "the others do not know it yet: they learn it when this daemon runs (gossipd start) and reaches"
     " one of them"
+)
+OTHER_COPIES = (
+    "this site takes no part in the job, but nothing is deleted, because the copies changed after"
+    " you looked; look again: {}"
 )
 LEAVING_KEEPS_APPROVAL = (
     "this withdraws nothing: a job that you have approved goes on when you return; to end your"
@@ -46,6 +53,7 @@ def add_withdrawal_actions(group: Commands) -> None:
             action="store_true",
             help="also delete gossipd's copies of your data; default: ask in a terminal",
         )
+        add_shown_flag(command, "--delete")
 
 
 def _withdraw(action: str, target: Target, arguments: Arguments) -> None:
@@ -54,15 +62,44 @@ def _withdraw(action: str, target: Target, arguments: Arguments) -> None:
     It withdraws first and asks about deleting the copies afterwards, so that the peer sends nothing
     while the question is open.
     """
-    answer = call(target, f"job.{action}", {"delete": arguments.delete})
-    present(lambda: answer, partial(withdrawn, until=approve_command(target)), arguments)
+    method = f"job.{action}"
+    view = partial(withdrawn, until=approve_command(target))
+    if arguments.delete:
+        copies = call(target, "job.copies")
+        deletion = _deletion(action, target, copies, arguments)
+        try:
+            deletion.check(arguments.shown)
+        except ControlError:
+            call(target, method, {"delete": False})  # an owner's no is never refused
+            raise ControlError(REFUSED, OTHER_COPIES.format(deletion.look_again)) from None
+        params = {"delete": True, **shown_param(copies)}
+        present(lambda: call(target, method, params), view, arguments)
+        deletion.note_confirmed()
+        return
+
+    answer = call(target, method, {"delete": False})
+    present(lambda: answer, view, arguments)
     if arguments.json or not answer["copies"]:
         return
+    deletion = _deletion(action, target, answer, arguments)
+    deletion.note_shown()
     if sys.stdin.isatty() and _wants_deletion():
-        for description in call(target, f"job.{action}", {"delete": True})["deleted"]:
+        for description in call(target, method, {"delete": True, **shown_param(answer)})["deleted"]:
             print(f"deleted: {printable(description)}")
+        deletion.note_confirmed()
     else:
-        print("to delete these copies, give this command again with --delete")
+        print(f"to delete these copies, give this command again with --delete {deletion.flag}")
+
+
+def _deletion(
+    action: str, target: Target, copies: DataCopies, arguments: Arguments
+) -> Confirmation:
+    # Without a daemon, each command has a reader with a socket of its own.
+    if (data_dir := local_data_dir(target, arguments)) is not None:
+        target = target._replace(socket_path=data_dir / "control.sock")
+    current = fingerprint(copies["copies"], shown_param(copies))
+    look_again = text_with_job(f"gossipctl job {action}", target.job)
+    return Confirmation(job_subjects("--delete", target), current, "the copies", look_again)
 
 
 def _wants_deletion() -> bool:

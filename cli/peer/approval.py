@@ -20,6 +20,7 @@ from cli.control.approval import (
     YES,
     ask_about_threshold,
     ask_owner,
+    confirmation_of,
     what_stays,
     with_further_change,
 )
@@ -149,11 +150,14 @@ def _unseen_members(answer: ShownJob) -> dict[str, Any]:
 
 
 def _ask(target: Target, answer: ShownJob) -> None:
+    confirmation = confirmation_of(target, answer)
+    confirmation.note_shown()  # the owner may answer with `job approve --yes` in another terminal
     reply = ask_owner(target, answer, _read_reply)
     if reply in (*YES, *LATER):
         # Name what the owner was shown, so that the approval covers no later change.
         arguments = what_was_read(answer) | ask_about_threshold(answer, _read_reply)
-        _approve(target, answer, arguments | ({"later": True} if reply in LATER else {}))
+        if _approve(target, answer, arguments | ({"later": True} if reply in LATER else {})):
+            confirmation.note_confirmed()
         # The owner's data may have changed again while the question was open.
         if changed := with_further_change(target, answer):
             _ask(target, changed)
@@ -161,7 +165,8 @@ def _ask(target: Target, answer: ShownJob) -> None:
         print(f"not approved: {what_stays(answer)}. Later: gossipctl job approve")
 
 
-def _approve(target: Target, answer: ShownJob, more: dict[str, Any]) -> None:
+def _approve(target: Target, answer: ShownJob, more: dict[str, Any]) -> bool:
+    """Return whether the daemon has accepted the approval."""
     try:
         call(target, "job.approve", {"run": answer["run"], **more})
     except ControlError as error:
@@ -169,6 +174,8 @@ def _approve(target: Target, answer: ShownJob, more: dict[str, Any]) -> None:
             raise
         # Go on watching: if another job has replaced this one, an event for it follows.
         print(printable_lines(str(error)), flush=True)
+        return False
+    return True
 
 
 def _read_reply(text: str) -> str:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.api.releases import has_key
 from gossipd.bases.pin import megabytes
+from gossipd.fingerprints import fingerprint
 from gossipd.inputs.columns import UNSEEN
 from gossipd.printable import printable
 from gossipd.quantities import counted
@@ -106,6 +107,15 @@ def what_was_read(answer: ShownJob) -> ApprovalParams:
     if code := answer.get("code"):
         params["code"] = code["hash"]
     return params
+
+
+def approval_fingerprint(answer: ShownJob) -> str:
+    """Return the fingerprint of all that an approval covers. The run stands for the job's settings,
+    with its code, its sites and a script's config.
+    """
+    members = sorted(shown_members(answer).get("members", ()))
+    own_part = answer.get("private_data"), shown_data(answer), answer.get("withdrawal")
+    return fingerprint(answer["run"], members, own_part)
 
 
 def shown_data(answer: ShownJob) -> ApprovalParams:

@@ -39,4 +39,5 @@ class AgreedScales(TypedDict):
     run: Annotated[str, "the run's name"]
     owners: Annotated[list[str], "the ids of the members that have sent figures"]
     changed: Annotated[dict[str, ScaleChange], "by column"]
+    fingerprint: Annotated[str, "for `shown` of data.agree"]
     logarithms: Annotated[list[str], "the columns whose scales are of their logarithms"]

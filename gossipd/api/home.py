@@ -59,6 +59,7 @@ class DeletionPlan(TypedDict):
     stays: Annotated[list[str], "what is not"]
     warnings: Annotated[list[str], "what it means for the other sites, and for privacy"]
     reports: Annotated[list[OfferedReport], "those to save first"]
+    fingerprint: Annotated[str, "for `shown` of home.delete"]
 
 
 class ExportedText(TypedDict):

@@ -22,4 +22,7 @@ Priority = Annotated[int, "of jobs that cannot run at the same time, the higher 
 AbsentSites = Annotated[list[str] | None, "the sites' names; null for those that are missing now"]
 AddedSites = Annotated[list[str] | None, "further sites to put on the roster"]
 DeletesCopies = Annotated[bool, "also delete the copies that job.copies names"]
+ShownFingerprint = Annotated[
+    str, "the `fingerprint` of what the owner has read: refuse if that has changed; '' for anything"
+]
 FormChanges = Annotated[PageForm | None, "the inputs that have changed"]

@@ -99,6 +99,7 @@ class StepStatus(StatusHeadline):
     role: Annotated[str, "founder, partner (an invited site), or '' at the start"]
     busy: Annotated[str, "what a slow step is doing, or ''"]
     revision: Annotated[int, "a number that changes with steps.state"]
+    fingerprint: Annotated[str, "of the run and its sites, for `shown` of steps.begin and repeat"]
     study: Annotated[StudyOutline | None, "null without a job or an invitation"]
     site: Annotated[str, "this site's name, or ''"]
     sites: Annotated[list[PageSite], "none without a roster"]
@@ -216,6 +217,7 @@ class StepState(TypedDict):
     """What the owner has entered on the page, and what came of it."""
 
     revision: Annotated[int, "a number that rises with each change"]
+    fingerprint: Annotated[str, "of the chosen data and their matching, for `shown` of steps.use"]
     form: Annotated[PageForm, "the inputs"]
     reading: Annotated[FileReading, "how the chosen file is read"]
     file: Annotated[FilePreview | None, "the chosen data, until they are in use"]
@@ -268,6 +270,7 @@ class ReviewedTerms(StudyTerms):
     """The terms of a study that is not submitted yet."""
 
     notes: Annotated[list[str], "what was noticed when it was drafted"]
+    fingerprint: Annotated[str, "for `shown` of steps.submit"]
     withholding: NotRequired[Annotated[WithholdingEstimate, "as steps.estimate, with statistics"]]
     data_digest: NotRequired[Annotated[str, "if the first warning is of a change of the data"]]
 

@@ -19,8 +19,10 @@ from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.node import Node
 from gossipd.api.home import DeletedDirectory, DeletionPlan, ExportedText, HomeDirectory
+from gossipd.api.parameters import ShownFingerprint
 from gossipd.api.tokens import DashboardLink
 from gossipd.client import ControlError
+from gossipd.fingerprints import changed_meanwhile, differs
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd_study.api.dashboard import PagePort, PageUser
 from gossipd_study.application import study_of
@@ -142,6 +144,7 @@ async def delete(
     /,
     directory: DirectoryId,
     untold: Annotated[bool, "also if no other site can be told"] = False,
+    shown: ShownFingerprint = "",
 ) -> DeletedDirectory:
     """Withdraw from all studies of a data directory, and delete it.
 
@@ -150,6 +153,8 @@ async def delete(
     is_own = chosen.path == node.config.data_dir
     if is_own and node.config.control.tcp:  # its tokens would hold for the next study
         raise refused(HAS_TCP)
+    if shown and differs(shown, (await plan_deletion(node, directory))["fingerprint"]):
+        raise refused(changed_meanwhile("the list of what goes"))
     notes = await _at_home(lambda: deletion.withdraw(chosen, untold=untold))
     if not is_own:
         await _at_home(lambda: deletion.remove(chosen))

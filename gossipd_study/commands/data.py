@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.arguments import described, job_of
+from cli.confirmation import add_shown_flag
 from gossipd.printable import printable, printable_lines
 from gossipd.system.shell import quote
 from gossipd_study.questions import CheckData
@@ -73,6 +74,7 @@ def add_commands(commands: Any) -> None:
         action="store_true",
         help="write the proposed matching and these flags into gossipd.toml without a question",
     )
+    add_shown_flag(check, "--accept")
     add_codebook(check)
     add_notation(check)
     add_estimate(group)

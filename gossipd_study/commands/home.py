@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from cli.confirmation import Confirmation, add_shown_flag
 from cli.control.command import Arguments, Commands, Run, present
 from cli.printable import printable_lines
 from cli.tables import table
@@ -55,6 +56,7 @@ def add_commands(commands: Commands) -> None:
         "gossipctl studies delete 3f9a1c07b2de",
     )
     delete.add_argument("--yes", action="store_true", help="without it, only say what would go")
+    add_shown_flag(delete, "--yes")
     delete.add_argument("--untold", action="store_true", help="also if no other site can be told")
     discard = group.add(
         "discard",
@@ -135,13 +137,24 @@ def _delete(home: Home, arguments: Arguments) -> None:
     from gossipd_study.home import deletion
 
     directory = home.find(arguments.directory)
+    plan = deletion.plan(directory)
+    confirmation = Confirmation(
+        [("studies delete", str(directory.path))],
+        plan["fingerprint"],
+        "the list of what goes",
+        shell.join(["gossipctl", "studies", "delete", arguments.directory]),
+    )
     if not arguments.yes:
-        print(printable_lines(_planned(deletion.plan(directory), directory)), file=sys.stderr)
-        raise ControlError(USAGE, "nothing is deleted yet; to delete all this for good, add --yes")
+        confirmation.note_shown()
+        print(printable_lines(_planned(plan, directory)), file=sys.stderr)
+        how = f"to delete all this for good, add --yes {confirmation.flag}"
+        raise ControlError(USAGE, f"nothing is deleted yet; {how}")
+    confirmation.check(arguments.shown)
 
     def delete() -> DeletedDirectory:
         notes = deletion.withdraw(directory, untold=arguments.untold)
         deletion.remove(directory)
+        confirmation.note_confirmed()
         return {"notes": notes}
 
     present(delete, lambda answer: "\n".join(["deleted", *answer["notes"]]), arguments)

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from cli.confirmation import Confirmation
 from cli.whole_files import written
 from daemon.config.matchings import with_matching
 from daemon.config.remembered import Start
@@ -113,7 +114,7 @@ def with_recodings(
     return merged(matching, {"values": values}, parts=ALL_KEYS)
 
 
-def confirmation(matching: Matching, name: str) -> str:
+def how_to_confirm(matching: Matching, name: str, confirmation: Confirmation) -> str:
     """Say how the owner confirms a column that an earlier release has matched."""
     flags = []
     if name in matching.get("names", ()):
@@ -124,7 +125,8 @@ def confirmation(matching: Matching, name: str) -> str:
         flags += ["--factor", f"{name}={matching['factors'][name]}"]
     return (
         f"warning: {name}: its stored matching may be a guess. If it is right, confirm it with"
-        f" {shell.join(flags)} --accept; else correct it, or delete it in your configuration"
+        f" {shell.join(flags)} --accept {confirmation.flag}; else correct it, or delete it in your"
+        " configuration"
     )
 
 
@@ -168,11 +170,18 @@ def _changes(match: Match) -> list[str]:
     return changes + ([] if match.factor is None else [f"multiply by {match.factor:g}"])
 
 
-def accept(arguments: argparse.Namespace, start: Start, job: str, matching: Matching) -> bool:
+def accept(
+    arguments: argparse.Namespace,
+    start: Start,
+    job: str,
+    matching: Matching,
+    confirmation: Confirmation,
+) -> bool:
     """Store the matching if the owner agrees, and say so. Raises SchemaError."""
     file = Path(start.config.file)
     if not arguments.accept and not _agrees(f"write this matching into {file}?"):
-        print(printable(f"not in force yet: add --accept to write this matching into {file}"))
+        how = f"add --accept {confirmation.flag} to write this matching into {file}"
+        print(printable(f"not in force yet: {how}"))
         return False
     if start.memory.file and not file.exists():  # a new one would replace the remembered limits
         hint = "put it back, or name another with --config"
@@ -185,6 +194,7 @@ def accept(arguments: argparse.Namespace, start: Start, job: str, matching: Matc
     except (OSError, UnicodeError) as error:
         hint = "name another file with --config, here and at gossipd start"
         raise SchemaError([Problem(str(file), "", f"cannot be written: {error}", hint)]) from None
+    confirmation.note_confirmed()
     flags = []
     if arguments.config:
         flags += ["--config", str(file)]

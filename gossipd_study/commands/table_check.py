@@ -3,25 +3,32 @@
 from __future__ import annotations
 
 import argparse
+import hashlib
+import os
 import sys
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
+from cli.confirmation import Confirmation
 from cli.printable import printable
 from daemon.config.remembered import Start
+from gossipd.client import ControlError
+from gossipd.fingerprints import fingerprint
 from gossipd.inputs.proposal import Proposal
 from gossipd_study.commands import data
 from gossipd_study.commands.matching import (
     FORMS,
     accept,
-    confirmation,
     corrected,
+    how_to_confirm,
     side_by_side,
     warnings,
     with_reading,
     with_recodings,
 )
 from gossipd_study.questions import CheckData, ProposeMatching
+from learner.job.data_sources import path_of
 from learner.job.proposal import (
     ALL_KEYS,
     COLUMN_KEYS,
@@ -38,6 +45,13 @@ from learner.job.settings import Job
 
 def check_table(arguments: argparse.Namespace, source: str, job: Job, start: Start) -> int:
     """Check a table with the proposed matching, and offer to store that. Returns the exit code."""
+    confirmation = _confirmation(source, job)
+    if arguments.accept or arguments.shown:
+        try:
+            confirmation.check(arguments.shown)
+        except ControlError as error:
+            print(f"gossipd: {error}", file=sys.stderr)
+            return error.exit_code
     configured = start.config.own_table(job.name)
     stored = merged(configured["matching"], parts=ALL_KEYS)
     if not stored and (others := ", ".join(start.config.data.matchings.keys() - {job.name})):
@@ -68,20 +82,42 @@ def check_table(arguments: argparse.Namespace, source: str, job: Job, start: Sta
     matching = without(confirmed(matching, proposal), check.still_guessed(kept, matching), SEEN)
     before = stored if proposal.keeps_matching else {}
     is_recoded = merged(matching) != merged(before)
-    status = check.show(proposal, matching, is_new=is_recoded)
+    status = check.show(proposal, matching, confirmation, is_new=is_recoded)
     if status is None:
         return 1
+    has_questions = unconfirmed(matching) or any(match.needs_answer for match in proposal.matches)
+    if not arguments.accept and (matching != before or has_questions):
+        confirmation.note_shown()
     if matching == before:
         if arguments.accept:
             print("nothing new is proposed, so nothing was written")
         return status
-    if accept(arguments, start, job.name, matching) or not is_recoded:
+    if accept(arguments, start, job.name, matching, confirmation) or not is_recoded:
         return status
     is_misread = any(match.is_misread or match.needs_answer for match in proposal.matches)
     has_flags = arguments.match or arguments.factor or arguments.recode
     if has_flags or is_misread or proposal.outdated:
         return 1
     return check.show_as_stored()
+
+
+def _confirmation(source: str, job: Job) -> Confirmation:
+    """Return what --accept would confirm now.
+
+    The fingerprint is of the table and the job's columns, from which the proposal follows. That of
+    the matching itself would not let the owner add corrections to --accept.
+    """
+    path = os.path.realpath(os.path.expanduser(path_of(source)))
+    contents = ""
+    if os.path.isfile(path):  # reading a pipe would empty it
+        with suppress(OSError), open(path, "rb") as file:  # the check itself reports an error
+            contents = hashlib.file_digest(file, "sha256").hexdigest()
+    return Confirmation(
+        [("data check", path, job.name)],
+        fingerprint(job.name, job.data.columns, contents),
+        "the table or the job's columns",
+        "the same command without --accept and --shown",
+    )
 
 
 class _TableCheck:
@@ -133,7 +169,9 @@ class _TableCheck:
                 guessed.append(name)
         return guessed
 
-    def show(self, proposal: Proposal, matching: Matching, *, is_new: bool) -> int | None:
+    def show(
+        self, proposal: Proposal, matching: Matching, confirmation: Confirmation, *, is_new: bool
+    ) -> int | None:
         """Print the check with a matching. Returns its exit code; None after a printed error."""
         own = self._own | {"matching": matching}
         checked = data.look(CheckData(self._source, self._job_text, own))
@@ -151,7 +189,7 @@ class _TableCheck:
         for line in warnings(proposal):
             print(printable(line))
         for name in unconfirmed(matching):
-            print(printable(confirmation(matching, name)))
+            print(printable(how_to_confirm(matching, name, confirmation)))
         return 1 if any(match.needs_answer for match in proposal.matches) else status
 
     def show_as_stored(self) -> int:

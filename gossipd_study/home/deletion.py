@@ -20,6 +20,7 @@ from daemon.storage import audit
 from daemon.storage.lock import AlreadyRunning, Unusable, locked
 from gossipd.api.home import DeletionPlan, ExportedText, NetworkStudies, OfferedReport, StudySummary
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
+from gossipd.fingerprints import fingerprint
 from gossipd.messages import Message, Remedy
 from gossipd.system import files
 from gossipd_study.home import forgetting
@@ -69,6 +70,7 @@ def plan(directory: Directory) -> DeletionPlan:
     stays = ["Your own files, downloads and backups", *remains(directory)]
     warnings = []
     reports: list[OfferedReport] = []
+    runs = []
     with _read(directory) as (target, network):
         if network is None:
             goes.append(f"All studies in {directory.path}, with their answers and reports")
@@ -82,6 +84,7 @@ def plan(directory: Directory) -> DeletionPlan:
                 if study["run"]:
                     goes.append(f"“{title}”, with all its runs, answers, reports and models")
                     reports += _reports(target, study)
+                    runs.append(study["run"])
                 else:
                     goes.append(f"What you have entered for “{title}”")
             if network["has_partners"]:
@@ -101,7 +104,13 @@ def plan(directory: Directory) -> DeletionPlan:
     goes.append("The audit log, the list of what was sent, this site's keys, and its invitations")
     if network is None or network["has_partners"]:
         stays.append("All that the other sites have received, and what their models learnt from it")
-    return {"goes": goes, "stays": stays, "warnings": warnings, "reports": reports}
+    return {
+        "goes": goes,
+        "stays": stays,
+        "warnings": warnings,
+        "reports": reports,
+        "fingerprint": fingerprint(str(directory.path), goes, runs),
+    }
 
 
 def remains(directory: Directory) -> list[str]:

@@ -5,7 +5,10 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from benchmarks.tables.variants import Style, ward, written
+from gossipd.client import ControlError
 from tests.system.waiting import wait_until
 
 START_S = 60.0
@@ -121,12 +124,15 @@ def test_owners_agree_on_one_scale(network):
     south.call("train.pause")  # rounds would take the processor from the next steps
     before = north.call("job.show")["job"]["data"]["columns"]["age"]
     for peer in (north, south):
+        earlier = north.call("data.scales")  # in the end, that without south's figures
         shown = peer.call("data.figures")
         assert set(shown["figures"]) == {"age", "creatinine", "weight"}
         peer.call("data.share", run=shown["run"], figures=shown["figures"])
     wait_until(lambda: len(north.call("data.scales")["owners"]) == 2, START_S, "north has both")
     scales = north.call("data.scales")
-    north.call("data.agree", run=scales["run"])
+    with pytest.raises(ControlError, match="the scale changed"):
+        north.call("data.agree", run=scales["run"], shown=earlier["fingerprint"])
+    north.call("data.agree", run=scales["run"], shown=scales["fingerprint"])
     after = south_job(south, scales["run"])
     assert before["typical"] < after["typical"] == 60
     south.call("train.resume")

@@ -30,6 +30,7 @@ from daemon.storage.database import DATABASE
 from daemon.storage.kept import kept_copies
 from daemon.storage.rescue import damaged_files
 from daemon.storage.store import StoreFailed
+from gossipd.fingerprints import fingerprint
 from gossipd.messages import Message
 from gossipd.system.files import remove, remove_tree
 from learner.job.bases.feature_folders import FEATURES, FEATURES_NAME
@@ -72,6 +73,11 @@ class Copies:
         if self.hashes:
             descriptions.append(HASHES)
         return descriptions
+
+    @property
+    def fingerprint(self) -> str:
+        """Of all that can be deleted. Two uploads may have the same description."""
+        return fingerprint([str(copy.folder) for copy in self.folders], bool(self.hashes))
 
 
 def find_copies(node: Node, job: LocalJob) -> Copies:

@@ -23,6 +23,8 @@ from daemon.job.state.messages import MAX_NOTICE
 from daemon.job.state.topics import FIGURES
 from gossipd.api.data import AgreedScales, OwnScales, ScaleChange, SharedScales
 from gossipd.api.jobs import SubmittedJob
+from gossipd.api.parameters import ShownFingerprint
+from gossipd.fingerprints import changed_meanwhile, differs, fingerprint
 from learner.job import columns
 from learner.job.columns import Column
 from learner.job.scales import MIN_ROWS, Figures, agreed, as_table, read
@@ -99,7 +101,14 @@ async def scales(job: LocalJob, /) -> AgreedScales:
     try:
         posted = _job_with_scales(job)
     except RpcError:  # the job has no scale to agree on
-        return {"run": job.local.progress.run, "owners": [], "changed": {}, "logarithms": []}
+        run = job.local.progress.run
+        return {
+            "run": run,
+            "owners": [],
+            "changed": {},
+            "fingerprint": fingerprint(run),
+            "logarithms": [],
+        }
     complete_job = await _job_with_columns(job, posted)
     owner_figures = _figures_by_owner(job, run := posted.run)
     before = await _columns_of(complete_job)
@@ -117,12 +126,15 @@ async def scales(job: LocalJob, /) -> AgreedScales:
         "run": run,
         "owners": sorted(owner_figures),
         "changed": changed,
+        "fingerprint": fingerprint(run, as_table(after)),
         "logarithms": logarithms,
     }
 
 
 @method("data.agree", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("run",)))
-async def agree(job: LocalJob, /, run: Annotated[str, "the `run` of data.scales"]) -> SubmittedJob:
+async def agree(
+    job: LocalJob, /, run: Annotated[str, "the `run` of data.scales"], shown: ShownFingerprint = ""
+) -> SubmittedJob:
     """Submit the job again with the scale of `data.scales`. Training begins anew."""
     posted = _job_with_scales(job)
     if posted.run != run:
@@ -130,6 +142,8 @@ async def agree(job: LocalJob, /, run: Annotated[str, "the `run` of data.scales"
     complete_job = await _job_with_columns(job, posted)
     owner_figures = _figures_by_owner(job, run)
     table = as_table(agreed(await _columns_of(complete_job), owner_figures.values()))
+    if differs(shown, fingerprint(run, table)):  # an owner has sent other figures
+        raise job_invalid(changed_meanwhile("the scale", "gossipctl data agree"))
     new = dataclasses.replace(
         complete_job, data=dataclasses.replace(complete_job.data, columns=table)
     )

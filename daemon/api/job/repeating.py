@@ -34,6 +34,7 @@ from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.roster import Standing, min_sites, missing
 from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
 from gossipd.api.parameters import AbsentSites, AddedSites
+from gossipd.fingerprints import fingerprint
 from gossipd.messages import Message, Remedy
 from learner.job.sections.study import Study, check_study, site_name
 from learner.job.secure_sums import MAX_MEMBERS, whole_rounds
@@ -179,6 +180,16 @@ async def repeat(
             site.name for site in roster if site.name in sites and site.state is Standing.AWAY
         ],
     }
+
+
+def sites_fingerprint(job: LocalJob) -> str:
+    """Return the fingerprint of the run, and of the sites that a repeat would add or drop."""
+    if job.posted is None:
+        return fingerprint()
+    study = job.posted.job.study
+    new_sites = _new_sites(job, study, _live_trainers(job), add=set(), without=set())
+    gone = sorted(site.name for site in job.local.progress.start.roster if site.state in GONE)
+    return fingerprint(job.run, new_sites, gone)
 
 
 def _live_trainers(job: LocalJob) -> list[str]:

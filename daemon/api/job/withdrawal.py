@@ -12,7 +12,8 @@ from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from gossipd.api.jobs import DataCopies, Withdrawal
-from gossipd.api.parameters import DeletesCopies
+from gossipd.api.parameters import DeletesCopies, ShownFingerprint
+from gossipd.fingerprints import differs
 from gossipd.messages import Message, Remedy
 from learner.job.reasons import DECLINED, WITHDRAWN
 
@@ -25,6 +26,13 @@ NO_JOB = Message(
 IN_TOTALS = (
     "Your records are in earlier totals. If the study is repeated without you, the difference shows"
     " your site's counts and sums. If they rest on few patients, ask the founder not to repeat it."
+)
+OTHER_COPIES = Message(
+    "this site takes no part in the job, but nothing is deleted: the copies have changed after you"
+    " looked",
+    Remedy("to see them, give the command without --delete", page=""),
+    page="You take no part in the study, but nothing is deleted: the copies have changed meanwhile."
+    " Close this, and choose “Delete the copies”.",
 )
 EXPOSED = (
     "Further sums without your site can reveal what the model learnt from your records. Ask the"
@@ -39,9 +47,11 @@ EXPOSED = (
     audit=Audit(shows=("delete",), is_always_possible=True),
     without_daemon=WithoutDaemon.WRITES,
 )
-async def decline(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -> Withdrawal:
+async def decline(
+    node: Node, job: LocalJob, /, delete: DeletesCopies = False, shown: ShownFingerprint = ""
+) -> Withdrawal:
     """Say no to the job. As job.withdraw, but the others read that this site has declined."""
-    return await _end_participation(node, job, DECLINED, delete=delete)
+    return await _end_participation(node, job, DECLINED, delete=delete, shown=shown)
 
 
 @method(
@@ -51,21 +61,31 @@ async def decline(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -
     audit=Audit(shows=("delete",), is_always_possible=True),
     without_daemon=WithoutDaemon.WRITES,
 )
-async def withdraw(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -> Withdrawal:
+async def withdraw(
+    node: Node, job: LocalJob, /, delete: DeletesCopies = False, shown: ShownFingerprint = ""
+) -> Withdrawal:
     """End the approval of the job and all its later versions, until job.approve."""
-    return await _end_participation(node, job, WITHDRAWN, delete=delete)
+    return await _end_participation(node, job, WITHDRAWN, delete=delete, shown=shown)
 
 
 @method("job.copies", read_only=True)
 async def copies(node: Node, job: LocalJob, /) -> DataCopies:
     """The copies of the owner's data that job.withdraw can delete, and what stays."""
     all_copies = find_copies(node, job)
-    return {"copies": all_copies.descriptions, "stays": all_copies.stays}
+    return {
+        "copies": all_copies.descriptions,
+        "stays": all_copies.stays,
+        "fingerprint": all_copies.fingerprint,
+    }
 
 
-async def _end_participation(node: Node, job: LocalJob, kind: str, *, delete: bool) -> Withdrawal:
+async def _end_participation(
+    node: Node, job: LocalJob, kind: str, *, delete: bool, shown: str
+) -> Withdrawal:
     """Store the owner's decision (`kind` is DECLINED or WITHDRAWN), and optionally `delete` the
     copies of the data. The answer warns if later results could reveal this site's part.
+
+    `shown` guards only the deletion, because an owner's no is never refused.
     """
     if job.posted is None:
         raise job_invalid(NO_JOB)
@@ -82,6 +102,8 @@ async def _end_participation(node: Node, job: LocalJob, kind: str, *, delete: bo
         )
         raise RpcError(Code.STORE_FAILED, message) from None
     is_sent = job.withdrawals.is_sent
+    if delete and differs(shown, find_copies(node, job).fingerprint):
+        raise job_invalid(OTHER_COPIES)
     deleted = await delete_copies(node, job) if delete else []
     remaining = await copies(node, job)
     answer: Withdrawal = {
@@ -91,6 +113,7 @@ async def _end_participation(node: Node, job: LocalJob, kind: str, *, delete: bo
         "deleted": deleted,
         "copies": remaining["copies"],
         "stays": remaining["stays"],
+        "fingerprint": remaining["fingerprint"],
     }
     if is_exposed:
         answer |= {"warning": LEAVING, "page_warning": EXPOSED}

@@ -25,6 +25,7 @@ from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.previews import ATTACHMENTS_S
+from gossipd.api.parameters import ShownFingerprint
 from gossipd.api.steps import ColumnCorrection, ReadingCorrection, StepState
 from gossipd.messages import ASK_OPERATOR, Message
 from gossipd_study.amended_columns import (
@@ -38,7 +39,7 @@ from gossipd_study.amended_columns import (
 from gossipd_study.api.steps.joining_errors import not_joined
 from gossipd_study.api.steps.offers import is_summing, takes_data
 from gossipd_study.api.steps.status import state_of, study_of
-from gossipd_study.api.steps.working import changed, look, renewed, working, wrong
+from gossipd_study.api.steps.working import changed, check_shown, look, renewed, working, wrong
 from gossipd_study.application import meant_job, steps_of
 from gossipd_study.changes import columns_to_match
 from gossipd_study.home.studies import NO_TICKET
@@ -319,10 +320,11 @@ def _corrected(own_settings: View, chosen: Chosen, name: str, correction: object
 
 
 @method("steps.use", on_page=True, errors=[Code.BAD_ADDRESS, Code.JOIN_FAILED])
-async def use(node: Node, /) -> StepState:
+async def use(node: Node, /, shown: ShownFingerprint = "") -> StepState:
     """Use the chosen data with their matching from now on, and join with the ticket, if any."""
     async with working(node, "Connecting to the other sites", "ticket"):
         chosen = chosen_data(node)
+        check_shown(shown, chosen.fingerprint, "your file or its matching")
         study = await study_to_fit(node)
         invited = steps_of(node).state.invited
         if study is not None and columns_to_match(chosen.matched_to, study):

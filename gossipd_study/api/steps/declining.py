@@ -9,7 +9,7 @@ from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import FIRST_LINK_S, Node
-from gossipd.api.parameters import DeletesCopies
+from gossipd.api.parameters import DeletesCopies, ShownFingerprint
 from gossipd.api.steps import StepState
 from gossipd_study.api.steps.data import join_as_invited_site, settle
 from gossipd_study.api.steps.status import state_of
@@ -24,14 +24,16 @@ from learner.job.reasons import DECLINED
     errors=[Code.BAD_ADDRESS, Code.JOB_INVALID, Code.JOIN_FAILED],
     audit=Audit(shows=("delete",)),
 )
-async def decline(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -> StepState:
+async def decline(
+    node: Node, job: LocalJob, /, delete: DeletesCopies = False, shown: ShownFingerprint = ""
+) -> StepState:
     """As job.decline, also for an invitation whose ticket is not used yet.
 
     The others believe only a member, so this peer then joins with the ticket, without data."""
     invited = steps_of(node).state.invited
     if invited is None or not node.catalogue.may_change_network():
         with errors_at(""):
-            await withdrawal.decline(node, job, delete)
+            await withdrawal.decline(node, job, delete, shown)
         return await state_of(node)
 
     async with working(node, "Telling the other sites"):

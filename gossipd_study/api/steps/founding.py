@@ -19,8 +19,9 @@ from daemon.api.job.posting import checked_job, post, unposted
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code
 from daemon.node import Node
-from gossipd.api.parameters import FormChanges
+from gossipd.api.parameters import FormChanges, ShownFingerprint
 from gossipd.api.steps import ReviewedTerms, StepState, WithholdingEstimate
+from gossipd.fingerprints import fingerprint
 from gossipd.inputs.columns import one_line
 from gossipd.messages import Message
 from gossipd.printable import printable
@@ -44,7 +45,7 @@ from gossipd_study.api.steps.next_version import (
     submit_amendment,
 )
 from gossipd_study.api.steps.status import state_of
-from gossipd_study.api.steps.working import changed, errors_at, look, working, wrong
+from gossipd_study.api.steps.working import changed, check_shown, errors_at, look, working, wrong
 from gossipd_study.application import meant_job, steps_of
 from gossipd_study.changes import changes_in_words, meanings_of
 from gossipd_study.choices import (
@@ -185,6 +186,7 @@ async def review(node: Node, /) -> ReviewedTerms:
     """As steps.approval, for the study that steps.submit would create. Nothing is sent."""
     async with working(node, "Drafting the study from your data"):
         job, view = await _planned(node)
+        shown = _plan_fingerprint(node, job)
         answer = unposted(job, node.config)
         answer["private_data"] = chosen_data(node).file["name"]
         answer["sums"] = described_draft(job)
@@ -210,7 +212,7 @@ async def review(node: Node, /) -> ReviewedTerms:
     if current.posted is not None:
         result["warnings"] += consequences(current, job)
         result["warnings"] += kept_conversions(chosen_data(node), job)
-    reviewed = cast("ReviewedTerms", {**result, "notes": [*view["notes"]]})
+    reviewed = cast("ReviewedTerms", {**result, "notes": [*view["notes"]], "fingerprint": shown})
     if change is not None:
         reviewed["warnings"].insert(0, printable(change.text))
         reviewed["data_digest"] = change.digest
@@ -218,6 +220,11 @@ async def review(node: Node, /) -> ReviewedTerms:
         reviewed["withholding"] = withholding
         reviewed["notes"].append(_note_on_withholding(withholding, job.statistics.least_records))
     return reviewed
+
+
+def _plan_fingerprint(node: Node, job: Job) -> str:
+    """Return the fingerprint of a drafted job, its data, and the run that it would replace."""
+    return fingerprint(job.to_json(), chosen_data(node).fingerprint, meant_job(node).run)
 
 
 def _note_on_withholding(withholding: WithholdingEstimate, asked: int) -> str:
@@ -245,6 +252,7 @@ async def submit(
     /,
     form: FormChanges = None,
     data_digest: Annotated[str, "of steps.review, to approve that change of the data too"] = "",
+    shown: ShownFingerprint = "",
 ) -> StepState:
     """Store the `form`, and make its study the network's first job, with the chosen data.
 
@@ -252,6 +260,7 @@ async def submit(
     await save(node, form)
     async with working(node, "Creating the study"):
         job, view = await _planned(node)
+        check_shown(shown, _plan_fingerprint(node, job), "the study or your data")
         chosen = chosen_data(node)
         data = settings_of(node, chosen, job.name)
         if chosen.amends:

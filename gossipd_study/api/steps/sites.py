@@ -23,11 +23,11 @@ from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
 from daemon.node import Node
 from gossipd.api.network import NewTicket
-from gossipd.api.parameters import AbsentSites, AddedSites
+from gossipd.api.parameters import AbsentSites, AddedSites, ShownFingerprint
 from gossipd.api.steps import PageInvitation, StepState
 from gossipd.messages import Message
 from gossipd_study.api.steps.status import state_of, unused_invitations
-from gossipd_study.api.steps.working import errors_at, working, wrong
+from gossipd_study.api.steps.working import check_shown, errors_at, working, wrong
 from gossipd_study.application import first_steps
 from gossipd_study.home.directories import directory_id, studies_folder
 from gossipd_study.page.steps.state import View
@@ -197,8 +197,11 @@ def _invitation(answer: NewTicket, warnings: list[Message], job: View) -> PageIn
     errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
     audit=Audit(shows=("without",)),
 )
-async def begin(node: Node, job: LocalJob, /, without: AbsentSites = None) -> StepState:
+async def begin(
+    node: Node, job: LocalJob, /, without: AbsentSites = None, shown: ShownFingerprint = ""
+) -> StepState:
     """As job.begin, with errors in the page's words."""
+    check_shown(shown, study.sites_fingerprint(job), "the study or its sites")
     with errors_at("without"):
         await study.begin(job, without)
     return await state_of(node)
@@ -216,8 +219,10 @@ async def repeat(
     /,
     without: Annotated[list[str] | None, "further sites to drop from the roster"] = None,
     add: AddedSites = None,
+    shown: ShownFingerprint = "",
 ) -> StepState:
     """As job.repeat from fresh weights, with errors in the page's words."""
+    check_shown(shown, study.sites_fingerprint(job), "the study or its sites")
     with errors_at("without"):
         await study.repeat(job, without=without, add=add)
     return await state_of(node)

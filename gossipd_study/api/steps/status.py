@@ -17,7 +17,7 @@ from daemon.advice.job_checks import data_cautions
 from daemon.advice.network_checks import lost_relays
 from daemon.api.job.copies import find_copies
 from daemon.api.job.posting import show
-from daemon.api.job.repeating import excluded_sites, may_post_again
+from daemon.api.job.repeating import excluded_sites, may_post_again, sites_fingerprint
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
@@ -120,6 +120,7 @@ async def status(node: Node, job: LocalJob, /) -> StepStatus:
         "role": "" if step == "start" else "founder" if is_author else "partner",
         "busy": steps_of(node).busy,
         "revision": state.revision,
+        "fingerprint": sites_fingerprint(job),
         "tone": top.tone,
         "sentence": without_paths(message.text),
         "advice": without_paths(message.advice),
@@ -164,6 +165,7 @@ def _withdrawal(node: Node, job: LocalJob) -> PageWithdrawal | None:
         "is_sent": job.withdrawals.is_sent,
         "copies": copies.descriptions,
         "stays": copies.stays,
+        "fingerprint": copies.fingerprint,
         "needs_data": takes_data(job) and (source == OWN or bool(missing_path(source))),
     }
 
@@ -324,6 +326,7 @@ async def state_of(node: Node, /) -> StepState:
     chosen = state.chosen or Chosen("")
     return {
         "revision": state.revision,
+        "fingerprint": chosen.fingerprint,
         "form": cast("PageForm", asdict(state.form)),
         "reading": {
             "sheet": chosen.sheet,

@@ -18,6 +18,7 @@ import trio
 from daemon.control.errors import Code, RpcError
 from daemon.job.processes.programs import ask
 from daemon.node import Node
+from gossipd.fingerprints import changed_meanwhile, differs
 from gossipd.messages import Message
 from gossipd_study.application import steps_of
 from gossipd_study.page.steps.uploads import NoUpload, page_text
@@ -36,6 +37,12 @@ INTERRUPTED = "gossipd is stopping or starting again. Reload the page in a momen
 def wrong(field: str, message: str) -> RpcError:
     """The error for an input of the page."""
     return RpcError(Code.INVALID_PARAMS, message, field=field)
+
+
+def check_shown(shown: str, current: str, what: str) -> None:
+    """Raise RpcError if the page confirms something else than there is now."""
+    if differs(shown, current):
+        raise wrong("", page_text(changed_meanwhile(what)))
 
 
 def changed(original: Dataclass, changes: Mapping[str, Any] | None, field: str = "") -> Dataclass:

@@ -54,7 +54,7 @@ export async function askToDelete(directory, titles, onDeleted) {
   const choice = field("Delete without telling them", untold, "Then write to them yourself.");
   choice.hidden = true;
   const act = async () => {
-    const params = { directory, untold: untold.checked };
+    const params = { directory, untold: untold.checked, shown: plan.fingerprint };
     const answer = await daemon.callSlow("home.delete", params).catch((error) => {
       if (error.field === "untold") choice.hidden = false;
       throw error;

@@ -25,7 +25,7 @@ export function matchStep() {
     const { match } = study.state;
     for (const [name, reason] of codebook.refused) throw fieldError(`columns.${name}`, reason);
     study.hasJustChosenData = Boolean(match?.fits);
-    if (match?.fits) return study.act("steps.use");
+    if (match?.fits) return study.act("steps.use", { shown: study.state.fingerprint });
     const wrong = match?.columns.find((column) => column.problems.length);
     if (wrong) throw fieldError(`columns.${wrong.name}`, wrong.kind === FOLDERS ? "Match your folders first." : "Settle this column first.");
     throw new Error("These data do not fit yet. See the note at the top, or choose other data.");

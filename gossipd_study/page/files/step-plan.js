@@ -35,7 +35,7 @@ export function planStep() {
     await study.save();
     const approval = await daemon.callSlow("steps.review", {});
     const content = [notes(approval.notes), terms(approval)];
-    ask({ title: "Run this study on your data?", content, confirm: study.status.is_amending ? "Approve and amend" : "Approve and create", act: () => study.act("steps.submit", { data_digest: approval.data_digest }) });
+    ask({ title: "Run this study on your data?", content, confirm: study.status.is_amending ? "Approve and amend" : "Approve and create", act: () => study.act("steps.submit", { data_digest: approval.data_digest, shown: approval.fingerprint }) });
   };
   const content = [
     heading("Plan the study", "The other sites read all of this before they approve. If you amend it later, they approve again."),

@@ -118,12 +118,14 @@ export function laterActions(activity, can) {
 const onMasks = (sites) => (sites === 2 && study.status.study.has_totals ? UNMASKED : "");
 
 function askToBegin(without) {
+  const shown = study.status.fingerprint;
   const text = "The answer will rest on the other sites, which may be asked to approve again. To include a late site, repeat the study afterwards.";
   const warning = h("p.note.attention", onMasks(study.status.sites.filter((site) => site.expected).length - without.length));
-  ask({ title: `Begin without ${listed(without)}?`, content: [h("p", text), warning], confirm: "Begin", act: () => study.act("steps.begin", { without }) });
+  ask({ title: `Begin without ${listed(without)}?`, content: [h("p", text), warning], confirm: "Begin", act: () => study.act("steps.begin", { without, shown }) });
 }
 
 function askToRepeat() {
+  const shown = study.status.fingerprint;
   const others = study.status.sites.filter((site) => !site.is_own && site.is_site && !GONE.includes(site.state));
   const boxes = others.map(({ name }) => h("input", { id: idOf("with", name), type: "checkbox", checked: !study.status.dropped.includes(name), value: name }));
   const warning = h("p.note.attention", { role: "status" });
@@ -135,6 +137,6 @@ function askToRepeat() {
     warning,
   ];
   const add = others.filter((site) => !site.on_roster).map((site) => site.name);
-  const act = () => study.act("steps.repeat", { add, without: boxes.filter((box) => !box.checked).map((box) => box.value) });
+  const act = () => study.act("steps.repeat", { add, shown, without: boxes.filter((box) => !box.checked).map((box) => box.value) });
   ask({ title: "Repeat the study?", content, confirm: "Repeat", act });
 }

@@ -20,21 +20,21 @@ function deletionChoice(copies) {
 
 async function askToDecline() {
   const hasJoined = Boolean((await daemon.call("job.show")).job);
-  const { copies } = await daemon.call("job.copies");
+  const { copies, fingerprint } = await daemon.call("job.copies");
   const { box, content } = deletionChoice(hasJoined ? copies : []);
   ask({
     title: "Decline this study?",
     content: [h("p", `${LASTS} The other sites read that you have declined.`), !hasJoined && h("p", JOINS), content],
     confirm: "Decline",
-    act: () => study.act("steps.decline", { delete: box.checked }),
+    act: () => study.act("steps.decline", { delete: box.checked, shown: fingerprint }),
   });
 }
 
 async function askToWithdraw() {
-  const { copies, stays } = await daemon.call("job.copies");
+  const { copies, stays, fingerprint } = await daemon.call("job.copies");
   const { box, content } = deletionChoice(copies);
   const act = async () => {
-    const { page_warning: warning } = await daemon.callSlow("job.withdraw", { delete: box.checked });
+    const { page_warning: warning } = await daemon.callSlow("job.withdraw", { delete: box.checked, shown: fingerprint });
     await study.refresh();
     if (warning) ask({ title: "You have withdrawn", content: notes([warning], "attention") });
   };
@@ -43,9 +43,9 @@ async function askToWithdraw() {
   ask({ title: "Withdraw from this study?", content: [h("p", text), reminder, content, whatStays(stays)], confirm: "Withdraw", act });
 }
 
-export function askToDelete({ copies, stays }) {
+export function askToDelete({ copies, stays, fingerprint }) {
   const method = study.status.withdrawal.kind === "declined" ? "job.decline" : "job.withdraw";
-  const act = () => daemon.callSlow(method, { delete: true }).then(() => study.refresh());
+  const act = () => daemon.callSlow(method, { delete: true, shown: fingerprint }).then(() => study.refresh());
   ask({ title: "Delete the copies of your data?", content: [list(copies), whatStays(stays)], confirm: "Delete", act });
 }
 

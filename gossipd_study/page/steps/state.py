@@ -20,6 +20,7 @@ import trio
 
 from daemon.storage import audit
 from gossipd.api.steps import WithholdingEstimate
+from gossipd.fingerprints import fingerprint
 from gossipd.system.private import make_private_folder
 from gossipd_study.page.steps.uploads import ID, Uploads
 from gossipd_study.questions import DraftJob
@@ -89,6 +90,11 @@ class Chosen:
     amends: bool = False  # whether the founder drafts an amendment from these data
     matched_to: dict[str, View] = field(default_factory=dict)  # what the study's columns mean
     amended: dict[str, View] = field(default_factory=dict)  # what the changed ones meant before
+
+    @property
+    def fingerprint(self) -> str:
+        """Of the data, how they are read, and what the study's columns mean."""
+        return fingerprint(self.upload, self.sheet, self.given, self.matching, self.matched_to)
 
 
 @dataclass(frozen=True, slots=True)

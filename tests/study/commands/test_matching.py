@@ -3,6 +3,7 @@
 import argparse
 import os
 import pkgutil
+import re
 import tomllib
 from pathlib import Path
 
@@ -48,6 +49,24 @@ def check(tmp_path_factory, monkeypatch, capsys):
 
 def start(file=None):
     return recall(file, flags={}, environ=os.environ)
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+@pytest.mark.parametrize(
+    ("file", "old", "new"), [("job.toml", '"kg"', '"mg"'), ("a.csv", "(g)", "(mg)")]
+)
+def test_only_the_matching_that_was_shown_is_accepted(check, is_named, file, old, new):
+    def suggested():
+        flags = re.search(r"add (--accept --shown \w+)", check()[1])[1].split()
+        return flags if is_named else ["--accept"]
+
+    flags = suggested()
+    Path(file).write_text(Path(file).read_text().replace(old, new))
+    status, output = check(*flags)
+    assert status == 1
+    assert "changed after you looked" in output
+    assert not start().config.data.matchings
+    assert "wrote the matching" in check(*suggested(), "--factor", "weight=0.002")[1]
 
 
 def test_a_matching_holds_once_accepted_and_only_for_its_job_and_table(check):

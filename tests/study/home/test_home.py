@@ -1,6 +1,7 @@
 """Finding, making and erasing data directories, and who may do so."""
 
 import json
+import re
 import shutil
 import sqlite3
 import time
@@ -8,9 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 
 import pytest
 
+from cli import gossipctl
 from daemon.api.methods import declared
 from daemon.catalogue import Terms
 from daemon.config.loading import load_config
@@ -21,6 +24,7 @@ from daemon.control.transfers import Transfers
 from daemon.job.state.spent import DECLARED
 from daemon.migration import open_store
 from gossipd.client import ControlError
+from gossipd_study.api import home as home_api
 from gossipd_study.api.steps.joining_errors import FINAL, TEMPORARY, not_joined
 from gossipd_study.home import deletion, directories, erasing, inheritance, stopped
 from gossipd_study.home.daemons import Directory
@@ -134,6 +138,45 @@ def test_a_damaged_directory_names_its_models_and_goes_once_confirmed(tmp_path, 
         deletion.withdraw(directory, untold=False)
     assert deletion.withdraw(directory, untold=True) == [deletion.TELL_THEM]
     deletion.remove(directory)
+    assert not folder.exists()
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_command_deletes_only_what_it_has_listed(tmp_path, capsys, monkeypatch, is_named):
+    def delete(*flags):
+        code = gossipctl.main(["studies", "delete", directories.directory_id(folder), *flags])
+        return code, capsys.readouterr().err
+
+    def suggested():
+        flags = re.search(r"--yes --shown \w+", delete()[1])[0].split()
+        return flags if is_named else ["--yes"]
+
+    monkeypatch.setattr("signal.signal", lambda number, handler: None)
+    folder = used(directories.new_directory())
+    (folder / "state.db").write_text("no database")
+    flags = suggested()
+    used(folder, UPLOAD)
+    assert "changed after you looked" in delete(*flags, "--untold")[1]
+    assert (folder / UPLOAD).exists()
+    assert delete(*suggested(), "--untold")[0] == 0
+    assert not folder.exists()
+
+
+async def test_the_page_deletes_only_what_it_has_listed(monkeypatch):
+    async def find(node, directory):
+        return Directory(folder, folder / "control.sock")
+
+    monkeypatch.setattr(home_api, "_find", find)
+    monkeypatch.setattr(home_api, "_check_access", lambda: None)
+    folder = used(directories.new_directory())
+    (folder / "state.db").write_text("no database")
+    node = SimpleNamespace(config=config_of(folder.parent / "own"))
+    shown = (await home_api.plan_deletion(node, "id"))["fingerprint"]
+    used(folder, UPLOAD)
+    with pytest.raises(RpcError, match="changed after you looked"):
+        await home_api.delete(node, "id", untold=True, shown=shown)
+    shown = (await home_api.plan_deletion(node, "id"))["fingerprint"]
+    await home_api.delete(node, "id", untold=True, shown=shown)
     assert not folder.exists()
 
 

@@ -1,0 +1,210 @@
+"""A flag confirms only what an earlier command has shown, whatever changes in between."""
+
+import copy
+import json
+import os
+import re
+import time
+
+import pytest
+
+from cli.confirmation import NOTE_S
+from cli.peer import approval as in_daemons_terminal
+from gossipd.client import REFUSED, USAGE, Target
+from learner.job.reading import job_from_table
+from learner.schema import as_table
+
+RUN = "1-0123456789abcdef"
+NEXT_RUN = "2-fedcba9876543210"
+JOB = json.loads(json.dumps(as_table(job_from_table({"name": "ward"}, source=""))))
+CODE = {"file": "net.py", "text": "pass", "hash": "c" * 64, "before": None}
+CODE |= {"not_prevented": [], "reads": []}
+COPIES = {"copies": ["ward.csv"], "stays": []}
+
+
+def sums_among(letters):
+    members = [{"peer": k * 52, "name": k, "self": k == "a", "counts": False} for k in letters]
+    return {"smallest": 3, "members": members, "sentences": [], "whom": "", "question": "These."}
+
+
+ANSWERS = {
+    "job.show": {
+        "run": RUN,
+        "version": 1,
+        "digest": RUN[2:],
+        "author": "b" * 52,
+        "refused": "",
+        "unapproved": "it would train on your data",
+        "private_data": "folder:/scans",
+        "data_change": None,
+        "job": JOB,
+        "sums": sums_among("abcd"),
+    },
+    "job.approve": {"run": RUN, "approved": True},
+    "data.figures": {"run": RUN, "figures": {"age": [50, 9]}, "in_job": {"age": [60, 10]}},
+    "data.share": {},
+    "data.scales": {
+        "run": RUN,
+        "owners": ["a"],
+        "changed": {"age": {"job": [60, 10], "agreed": [50, 9]}},
+    },
+    "data.agree": {},
+    "job.copies": COPIES,
+    "job.withdraw": COPIES
+    | {"name": "ward", "withdrawal": "withdrawn", "is_sent": True, "deleted": []},
+}
+DATA_CHANGE = {"records": 1, "text": "One record differs.", "digest": "d1", "needs_owner": True}
+# A command, its flag, and what changes in the daemon's answers.
+CHANGES = {
+    "version": ("job approve", "--yes", {"run": NEXT_RUN}),
+    "member": ("job approve", "--yes", {"sums": sums_among("abcde")}),
+    "records": ("job approve", "--yes", {"data_change": DATA_CHANGE}),
+    "source": ("job approve", "--yes", {"private_data": "folder:/letters"}),
+    "withdrawal": ("job approve", "--yes", {"withdrawal": "declined"}),
+    "job of figures": ("data share", "--yes", {"run": NEXT_RUN}),
+    "figures": ("data share", "--yes", {"figures": {"age": [40, 9]}}),
+    "scale": ("data agree", "--yes", {"changed": {"age": {"job": [60, 10], "agreed": [1, 1]}}}),
+    "copies": ("job withdraw", "--delete", {"copies": ["ward.csv", "new.csv"]}),
+}
+
+
+class Owner:
+    """Types commands, while the test changes what the daemon answers."""
+
+    def __init__(self, daemon, ctl, data_dir):
+        self.daemon = daemon
+        self._ctl = ctl
+        self._data_dir = data_dir
+
+    def types(self, line):
+        code, out, err = self._ctl("--data-dir", self._data_dir, *line.split())
+        return code, out + err
+
+    def suggestion(self, command):
+        """Look at something, and return the flags that confirm it."""
+        _, text = self.types(command)
+        return re.search(r"--(yes|delete|code \w+) --shown [^;\n]*", text)[0]
+
+    def change(self, changes):
+        for answer in self.daemon.results.values():
+            answer |= changes
+
+    def confirmed(self):
+        return [
+            params
+            for method, params in self.daemon.calls
+            if method in ("job.approve", "data.share", "data.agree") or params.get("delete")
+        ]
+
+
+@pytest.fixture
+def owner(daemon, ctl, data_dir, environment, tmp_path):
+    environment.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    daemon.results = copy.deepcopy(ANSWERS)
+    return Owner(daemon, ctl, data_dir)
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+@pytest.mark.parametrize(("command", "flag", "changes"), CHANGES.values(), ids=CHANGES)
+def test_a_change_in_between_needs_another_look(owner, command, flag, changes, is_named):
+    suggested = owner.suggestion(command)
+    owner.change(changes)
+    for _ in range(2):
+        code, text = owner.types(f"{command} {suggested if is_named else flag}")
+        assert (code, owner.confirmed()) == (REFUSED, [])
+        assert f"look again: gossipctl {command}\n" in text
+
+    renewed = owner.suggestion(command)
+    assert owner.types(f"{command} {suggested}")[0] == REFUSED
+    assert owner.confirmed() == []
+    owner.types(f"{command} {renewed if is_named else flag}")
+    assert len(owner.confirmed()) == 1
+
+
+@pytest.mark.parametrize(("command", "flag", "changes"), CHANGES.values(), ids=CHANGES)
+def test_a_bare_flag_works_unattended_also_after_a_confirmation(owner, command, flag, changes):
+    assert owner.types(f"{command} {flag}")[0] == 0
+    assert owner.types(f"{command} {owner.suggestion(command)}")[0] == 0
+    owner.change(changes)
+    owner.types(f"{command} {flag}")
+    assert len(owner.confirmed()) == 3
+
+
+def test_the_same_code_does_not_approve_other_settings(owner):
+    owner.change({"code": CODE})
+    suggested = owner.suggestion("job approve")
+    owner.change({"run": NEXT_RUN})
+    assert owner.types("job code")[0] == 0
+    for flags in (suggested, f"--code {CODE['hash']}"):
+        assert owner.types(f"job approve {flags}")[0] == REFUSED
+    assert owner.confirmed() == []
+
+
+def test_the_suggested_command_names_the_members_that_were_shown(owner):
+    suggested = owner.suggestion("job approve --members b,d")
+    assert owner.types(f"job approve {suggested}")[0] == 0
+    assert owner.confirmed()[0]["members"] == ["a" * 52, "b" * 52, "d" * 52]
+
+
+@pytest.mark.parametrize(
+    ("look", "approval", "expected"),
+    [
+        ("job show", "job approve --yes", REFUSED),
+        ("--json job show", "job approve --yes", 0),
+        ("job approve", "--job ward job approve --yes", REFUSED),
+        ("--job ward job approve", "job approve --yes", REFUSED),
+    ],
+)
+def test_which_looks_count(owner, look, approval, expected):
+    owner.types(look)
+    owner.change({"run": NEXT_RUN})
+    assert owner.types(approval)[0] == expected
+
+
+def test_a_look_at_one_job_does_not_hold_up_another(owner):
+    owner.types("--job ward job approve")
+    owner.change({"run": NEXT_RUN, "job": JOB | {"name": "letters"}})
+    assert owner.types("--job letters job approve --yes")[0] == 0
+
+
+def test_the_question_in_the_daemons_terminal_counts_as_a_look(owner, data_dir, environment):
+    environment.setattr(in_daemons_terminal, "_read_reply", lambda text: "n")
+    in_daemons_terminal._ask(Target(data_dir / "control.sock"), ANSWERS["job.show"])
+    owner.change({"run": NEXT_RUN})
+    assert owner.types("job approve --yes")[0] == REFUSED
+
+
+def test_an_old_look_stops_no_bare_flag_but_a_fingerprint_lasts(owner, tmp_path):
+    suggested = owner.suggestion("job approve")
+    owner.change({"run": NEXT_RUN})
+    then = time.time() - NOTE_S - 1
+    for note in (tmp_path / "cache/gossipd/shown").iterdir():
+        os.utime(note, (then, then))
+    assert owner.types(f"job approve {suggested}")[0] == REFUSED
+    assert owner.types("job approve --yes")[0] == 0
+
+
+def test_without_a_cache_the_owner_is_told_and_the_fingerprint_protects(owner, tmp_path):
+    (tmp_path / "cache").write_text("a file")
+    assert "cannot be noted" in owner.types("job approve")[1]
+    suggested = owner.suggestion("job approve")
+    owner.change({"run": NEXT_RUN})
+    assert owner.types(f"job approve {suggested}")[0] == REFUSED
+    assert owner.types("job approve --yes")[0] == 0
+
+
+def test_an_empty_fingerprint_confirms_nothing(owner):
+    assert (owner.types("job approve --yes --shown=")[0], owner.confirmed()) == (USAGE, [])
+
+
+def test_a_refused_deletion_still_withdraws(owner):
+    assert owner.types("job withdraw --delete --shown 0")[0] == REFUSED
+    assert owner.daemon.calls[-1] == ("job.withdraw", {"delete": False})
+
+
+@pytest.mark.parametrize("line", ["data agree --yes", "job withdraw --delete"])
+def test_a_daemon_gets_its_fingerprint_back_only_if_it_has_given_one(owner, line):
+    owner.types(line)
+    owner.change({"fingerprint": "f1"})
+    owner.types(line)
+    assert [params.get("shown") for params in owner.confirmed()] == [None, "f1"]

@@ -1,0 +1,95 @@
+"""The page confirms only what it has shown, whatever another window or site does in between."""
+
+import pytest
+import trio
+
+from daemon.control.errors import RpcError
+from tests.study.api.page_sites import SETTLE_S, open_study_fixture  # noqa: F401
+
+
+async def fingerprint(site, method):
+    return (await site.call(method))["fingerprint"]
+
+
+async def assert_refused(site, method, **params):
+    run = site.peer.job.run
+    with pytest.raises(RpcError, match="changed"):
+        await site.call(method, **params)
+    assert site.peer.job.run == run
+
+
+@pytest.mark.parametrize("change", ["privacy", "sites", "file"])
+async def test_a_founder_submits_only_the_study_that_was_reviewed(open_study, change):
+    async with open_study() as study:
+        north = await study.found("North", "South", epsilon=3)
+        await north.call("steps.amend")
+        shown = await fingerprint(north, "steps.review")
+        if change == "privacy":
+            await north.call("steps.save", form={"epsilon": 0})
+        elif change == "sites":
+            await north.call("steps.save", form={"sites": ["North", "South", "West"]})
+        else:
+            await north.choose()
+        await assert_refused(north, "steps.submit", shown=shown)
+        await north.call("steps.submit", shown=await fingerprint(north, "steps.review"))
+        assert north.peer.job.posted.version == 2
+
+
+async def test_a_site_uses_only_the_matching_that_was_shown(open_study):
+    async with open_study() as study:
+        await study.found("North", "South")
+        south = await study.join("South")
+        shown = await fingerprint(south, "steps.rematch")
+        state = await south.call("steps.match", columns={"weight": {"factor": 0.9}})
+        await assert_refused(south, "steps.use", shown=shown)
+        assert (await south.call("steps.use", shown=state["fingerprint"]))["match"] is None
+
+
+async def test_a_site_approves_only_the_version_that_was_shown(open_study):
+    async with open_study() as study:
+        north = await study.found("North", "South", epsilon=3)
+        south = await study.join("South")
+        terms = await south.call("steps.approval")
+        await north.amend(epsilon=0)
+        with pytest.raises(RpcError, match="not the network's job any more"):
+            await south.call("job.approve", **terms["params"])
+        assert south.peer.job.board.unapproved
+
+
+async def test_a_repeat_adds_no_site_that_was_not_shown(open_study):
+    async with open_study() as study:
+        north = await study.found("North", "South")
+        await study.join("South")
+        await study.finish()
+        shown = await fingerprint(north, "steps.status")
+        await study.add("West", (await north.call("network.invite", site="West"))["ticket"])
+        await trio.sleep(SETTLE_S)
+        await assert_refused(north, "steps.repeat", shown=shown)
+        await north.call("steps.repeat", shown=await fingerprint(north, "steps.status"))
+        assert "West" in north.peer.job.posted.job.study.sites
+
+
+async def test_only_the_version_that_was_shown_begins_without_a_site(open_study):
+    async with open_study() as study:
+        north = await study.found("North", "South", "West")
+        await study.join("South")
+        shown = await fingerprint(north, "steps.status")
+        await north.amend(outcome="smoker")
+        await assert_refused(north, "steps.begin", without=["West"], shown=shown)
+        shown = await fingerprint(north, "steps.status")
+        await north.call("steps.begin", without=["West"], shown=shown)
+        assert north.peer.job.posted.job.study.without == ("West",)
+
+
+@pytest.mark.parametrize("method", ["job.withdraw", "job.decline", "steps.decline"])
+async def test_a_no_holds_but_deletes_only_the_copies_that_were_shown(open_study, method):
+    async with open_study() as study:
+        await study.found("North", "South")
+        south = await study.join("South")
+        shown = await fingerprint(south, "job.copies")
+        await south.choose()
+        await assert_refused(south, method, delete=True, shown=shown)
+        withdrawal = (await south.status())["withdrawal"]
+        assert len(withdrawal["copies"]) == 2
+        await south.call(method, delete=True, shown=withdrawal["fingerprint"])
+        assert (await south.call("job.copies"))["copies"] == []
