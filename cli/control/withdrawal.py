@@ -97,7 +97,7 @@ def _deletion(
     # Without a daemon, each command has a reader with a socket of its own.
     if (data_dir := local_data_dir(target, arguments)) is not None:
         target = target._replace(socket_path=data_dir / "control.sock")
-    current = fingerprint(copies["copies"], shown_param(copies))
+    current = fingerprint(shown_param(copies) or copies["copies"])  # an older daemon has only these
     look_again = text_with_job(f"gossipctl job {action}", target.job)
     return Confirmation(job_subjects("--delete", target), current, "the copies", look_again)
 

@@ -120,7 +120,7 @@ class DataCopies(TypedDict):
 
     copies: Annotated[list[str], "those that job.withdraw can delete, in words"]
     stays: Annotated[list[str], "what cannot be deleted, in sentences"]
-    fingerprint: Annotated[str, "of the `copies`, for `shown` of job.withdraw and job.decline"]
+    fingerprint: Annotated[str, "of the uploads among them, for `shown` of job.withdraw"]
 
 
 class Withdrawal(DataCopies):

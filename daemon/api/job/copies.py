@@ -42,6 +42,7 @@ ALWAYS_STAYS = (
     " quote a cell.",
 )
 HASHES = "the hashes of your records, from which their values can be read back"
+DELETES_UPLOAD = "upload.delete"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,8 +77,11 @@ class Copies:
 
     @property
     def fingerprint(self) -> str:
-        """Of all that can be deleted. Two uploads may have the same description."""
-        return fingerprint([str(copy.folder) for copy in self.folders], bool(self.hashes))
+        """Of the uploads that can be deleted. Hashes and features are derived from the same
+        records, and a running job may add them at any time.
+        """
+        uploads = [copy.folder.name for copy in self.folders if copy.action == DELETES_UPLOAD]
+        return fingerprint(sorted(uploads))
 
 
 def find_copies(node: Node, job: LocalJob) -> Copies:
@@ -176,7 +180,7 @@ def _all_copies(node: Node) -> list[Copy]:
             Copy(
                 upload.folder,
                 description,
-                action="upload.delete",
+                action=DELETES_UPLOAD,
                 needed_by=upload.needed_by,
                 chosen_for=upload.chosen_for,
             )

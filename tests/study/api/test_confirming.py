@@ -81,6 +81,16 @@ async def test_only_the_version_that_was_shown_begins_without_a_site(open_study)
         assert north.peer.job.posted.job.study.without == ("West",)
 
 
+async def test_what_a_running_study_derives_does_not_hold_up_a_deletion(open_study):
+    async with open_study() as study:
+        await study.found("North", "South", statistics=True)
+        south = await study.join("South")
+        shown = await south.call("job.copies")
+        await study.finish()
+        answer = await south.call("job.withdraw", delete=True, shown=shown["fingerprint"])
+        assert set(answer["deleted"]) > set(shown["copies"])
+
+
 @pytest.mark.parametrize("method", ["job.withdraw", "job.decline", "steps.decline"])
 async def test_a_no_holds_but_deletes_only_the_copies_that_were_shown(open_study, method):
     async with open_study() as study:
