@@ -16,7 +16,6 @@ Rules kept here:
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
@@ -56,7 +55,7 @@ from learner.data.tables.losses import ONLY_IN_DROPPED_ROWS, column_flag
 from learner.data.tables.matching import MatchedTable, fit
 from learner.data.tables.own_codes import as_meant, by_column, in_jobs_words, unknown_columns
 from learner.data.tables.qualifier_doubts import unit_columns
-from learner.data.tables.qualifiers import named_measurements
+from learner.data.tables.qualifiers import Headings, named_measurements
 from learner.job.columns import Column, OwnTable, tasks_for
 
 MAX_SHOWN_STOPS = 30
@@ -271,12 +270,12 @@ def _take_stated_units(drafts: dict[str, Draft], table: Table, *, wanted: Collec
     stated: dict[str, str] = {}
     replaced = set()
     numeric = {drafted.heading for drafted in drafts.values() if drafted.column.kind == "number"}
-    following = dict(itertools.pairwise(table.columns))
+    headings = Headings(table.columns)
     for heading, measurements, units in unit_columns(table.columns):
         unit, *other_units = units
         # Between two measurements, a bare "unit" may belong to either.
-        is_named = bool(named_measurements(heading, list(table.columns)))
-        is_clear = is_named or following.get(heading) not in numeric
+        is_named = bool(named_measurements(heading, headings))
+        is_clear = is_named or headings.after(heading) not in numeric
         if is_clear and measurements and is_unit(unit) and not other_units:
             replaced.add(heading)
             stated |= dict.fromkeys(measurements, one_line(unit))

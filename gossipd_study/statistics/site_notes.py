@@ -37,7 +37,7 @@ from learner.data.tables.own_codes import (
     rows_with_codes,
     with_job_names,
 )
-from learner.data.tables.qualifiers import checkboxes_of, measurements_of
+from learner.data.tables.qualifiers import Headings, checkboxes_of, measurements_of
 from learner.data.tables.stored_matching import outdated
 from learner.data.tables.unnamed_ids import unnamed_ids
 from learner.job.columns import ALL_COLUMNS, OwnTable
@@ -204,14 +204,13 @@ class _Reader:
 def _changed_by_qualifiers(headings: list[str], own: OwnTable) -> dict[str, str]:
     """Say by heading what the owner's answers about qualifiers change."""
     changes: dict[str, str] = {}
+    indexed = Headings(headings)
     for qualifier, _, meaning in qualifier_answers(headings, own):
         if meaning == BOXES_UNKNOWN:
-            changes |= dict.fromkeys(
-                checkboxes_of(qualifier, headings), "missing in unfilled forms"
-            )
+            changes |= dict.fromkeys(checkboxes_of(qualifier, indexed), "missing in unfilled forms")
         else:
             changes |= dict.fromkeys(
-                measurements_of(qualifier, headings), "other units are converted"
+                measurements_of(qualifier, indexed), "other units are converted"
             )
     return changes
 

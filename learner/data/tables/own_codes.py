@@ -23,6 +23,7 @@ from gossipd.messages import Message
 from learner.data.tables import qualifiers
 from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text, of_places
 from learner.data.tables.files.notation import possible_dates
+from learner.data.tables.qualifiers import Headings
 from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, Column, OwnTable
 from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_in, word_pairs, words_from
 
@@ -78,24 +79,27 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
             rewritten[name] = _emptied(cells, rows)
     for name, convention in by_column(own.date_numbers, columns, own).items():
         rewritten[name] = _numbers_as_dates(rewritten[name], convention)
+    headings = Headings(columns)
     for heading, cell, meaning in qualifier_answers(list(columns), own):
         if meaning != BOXES_UNKNOWN:  # the answer is a unit, perhaps with a factor
             factor, unit = multiple_in(meaning) or (1.0, meaning)
-            _convert_unit(rewritten, heading, cell, factor, unit)
+            measurements = qualifiers.measurements_of(heading, headings)
+            _convert_unit(rewritten, heading, measurements, cell, factor, unit)
         else:  # this status means an unfilled form, so its checkboxes are missing values
-            rows = qualifiers.unfilled_rows(rewritten, heading, cell)
-            for box in qualifiers.checkboxes_of(heading, list(columns)):
+            rows = qualifiers.unfilled_rows(rewritten, heading, cell, headings)
+            for box in qualifiers.checkboxes_of(heading, headings):
                 rewritten[box] = _emptied(rewritten[box], rows)
     return rewritten
 
 
 def qualifier_answers(headings: Sequence[str], own: OwnTable) -> list[tuple[str, str, str]]:
     """Return the recodings that change other columns, as (heading, cell, meaning)."""
+    indexed = Headings(headings)
     answers = [
         (heading, cell, meaning)
         for heading, words in by_column(own.values, headings, own).items()
         for meaning, cell in word_pairs(words)
-        if qualifiers.changes_others(heading, cell, meaning, headings)
+        if qualifiers.changes_others(heading, cell, meaning, indexed)
     ]
     # Blank cells get their unit first, because another answer may convert that unit.
     return sorted(answers, key=lambda answer: answer[1] != qualifiers.NO_UNIT)
@@ -104,13 +108,14 @@ def qualifier_answers(headings: Sequence[str], own: OwnTable) -> list[tuple[str,
 def without_qualifier_answers(own: OwnTable, headings: Sequence[str]) -> OwnTable:
     """Drop the recodings that `as_meant` has applied. They are no values of the job."""
     values = dict(own.values)
+    indexed = Headings(headings)
     for name, words in own.values.items():
         heading = own.names.get(name, name)
         pairs = word_pairs(words)
         kept = [
             (meaning, cell)
             for meaning, cell in pairs
-            if not qualifiers.changes_others(heading, cell, meaning, headings)
+            if not qualifiers.changes_others(heading, cell, meaning, indexed)
         ]
         if kept != pairs:
             values[name] = words_from(kept)
@@ -118,10 +123,15 @@ def without_qualifier_answers(own: OwnTable, headings: Sequence[str]) -> OwnTabl
 
 
 def _convert_unit(
-    columns: dict[str, Cells], heading: str, cell: str, factor: float, unit: str
+    columns: dict[str, Cells],
+    heading: str,
+    measurements: Sequence[str],
+    cell: str,
+    factor: float,
+    unit: str,
 ) -> None:
-    """In the rows that have `cell` in the column of units `heading`, multiply the measurements by
-    `factor`, and write the new `unit`. This changes `columns` in place.
+    """In the rows that have `cell` in the column of units `heading`, multiply the `measurements`
+    by `factor`, and write the new `unit`. This changes `columns` in place.
     """
     units = columns[heading]
     if cell == qualifiers.NO_UNIT:  # this stands for all blank cells
@@ -130,7 +140,7 @@ def _convert_unit(
     else:
         spellings = [cell]
         rows = rows_with_codes(units, {folded(cell)})
-    for measurement in qualifiers.measurements_of(heading, list(columns)):
+    for measurement in measurements:
         columns[measurement] = _multiplied(columns[measurement], rows, factor)
     if units.numbers is not None and (code := number(unit)) is not None:  # units as numeric codes
         columns[heading] = Cells(numpy.where(rows, code, units.numbers))

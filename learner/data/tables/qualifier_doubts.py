@@ -21,7 +21,7 @@ from learner.data.tables import qualifiers
 from learner.data.tables.files.cells import Cells, Mask
 from learner.data.tables.files.notation import named
 from learner.data.tables.own_codes import by_column
-from learner.data.tables.qualifiers import NO_UNIT
+from learner.data.tables.qualifiers import NO_UNIT, Headings
 from learner.data.tables.suspicions import are_answers, known_sample
 from learner.job.columns import Column, OwnTable
 from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_text, word_pairs
@@ -123,7 +123,7 @@ def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], d
     """Yield each column of units: its heading, its measurements, and the rows of each unit.
 
     Rows that have a measurement but no unit are counted last, under NO_UNIT."""
-    headings = list(cells)
+    headings = Headings(cells)
     for heading, column in cells.items():
         if _has_units(heading, column, headings) and (units := _count_units(column)):
             measurements = []
@@ -140,7 +140,7 @@ def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], d
             yield heading, measurements, units
 
 
-def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
+def _has_units(heading: str, cells: Cells, headings: Headings) -> bool:
     """Whether a column states the units of another column."""
     if cells.numbers is not None:
         # The survey tool REDCap exports units as small integers. Require a heading such as
@@ -185,11 +185,12 @@ def _rows_with_numbers(cells: Cells) -> Mask:
 def _unit_doubts(
     cells: Mapping[str, Cells], used: Mapping[str, Column], own: OwnTable
 ) -> Iterator[QualifierDoubt]:
+    headings = Headings(cells)
     for heading, measurements, units in unit_columns(cells):
         qualified = tuple(
             name for name in measurements if name in used and used[name].kind == "number"
         )
-        is_by_position = not qualifiers.named_measurements(heading, list(cells))
+        is_by_position = not qualifiers.named_measurements(heading, headings)
         # Skip the units if their heading names measurements that the job does not use.
         if not qualified and measurements and not is_by_position:
             continue
@@ -209,9 +210,9 @@ def _form_doubts(
 ) -> Iterator[QualifierDoubt]:
     """Yield a doubt for each form that is incomplete and has no tick in some rows. REDCap exports
     such checkboxes as "no", and that status as "Incomplete" or 0."""
-    headings = list(cells)
-    for status in filter(qualifiers.FORM_STATUS.fullmatch, headings):
+    headings = Headings(cells)
+    for status in filter(qualifiers.FORM_STATUS.fullmatch, cells):
         boxes = tuple(box for box in qualifiers.checkboxes_of(status, headings) if box in used)
         cell = "Incomplete" if "Incomplete" in cells[status].texts else "0"
-        if boxes and (rows := int(qualifiers.unfilled_rows(cells, status, cell).sum())):
+        if boxes and (rows := int(qualifiers.unfilled_rows(cells, status, cell, headings).sum())):
             yield QualifierDoubt(status, cell, rows, boxes)

@@ -5,14 +5,16 @@ import csv
 import numpy
 import pytest
 
+from gossipd.inputs.columns import plain
 from gossipd_study.drafts.cell_doubts import table_questions
 from gossipd_study.drafts.column_draft import job_columns
 from gossipd_study.drafts.columns import apply_own_settings, drafted_columns
 from gossipd_study.drafts.report import OPEN_QUESTIONS
-from gossipd_study.drafts.table_report import compare
+from gossipd_study.drafts.table_report import compare, describe
+from learner.data.tables import qualifiers
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit
-from learner.data.tables.qualifiers import measurements_of
+from learner.data.tables.qualifiers import Headings, measurements_of
 from learner.job.columns import OwnTable
 
 ROWS = 120
@@ -222,11 +224,13 @@ def test_a_bare_unit_between_two_measurements_is_given_to_neither(table):
         ("test unit value", "value"),
         ("weight_v1 weight_v2 height_v1 weight_unit_v1", "weight_v1"),
         ("systolic weight unit_systolic", "systolic"),
+        ("bp_dia age BP_sys weight bp_unit", "bp_dia BP_sys"),
+        ("LBSTRESC LBSTRESN LBORRES LBSTRES_unit", "LBSTRESC LBSTRESN"),
     ],
 )
 def test_which_columns_a_unit_belongs_to(headings, measurements):
     (unit,) = [heading for heading in headings.split() if "unit" in heading]
-    assert measurements_of(unit, headings.split()) == measurements.split()
+    assert measurements_of(unit, Headings(headings.split())) == measurements.split()
 
 
 def test_two_scales_of_temperature_are_asked_about_without_a_factor(table):
@@ -258,3 +262,19 @@ def test_subheadings_may_share_a_cell(tmp_path):
     lines = ["Q1,Q2", "Age,Died?", "Age,Response", *map("{},{}".format, AGES, DIED)]
     (tmp_path / "survey.csv").write_text("\n".join(lines))
     assert len(read(str(tmp_path / "survey.csv"))) == ROWS
+
+
+@pytest.mark.parametrize("unit", ["lab{}_unit", "unit_of_lab{}", "units_{}"])
+def test_the_work_on_headings_grows_like_the_number_of_columns_of_units(table, monkeypatch, unit):
+    normalized = []
+    monkeypatch.setattr(qualifiers, "plain", lambda name: normalized.append(name) or plain(name))
+
+    def work(analytes):
+        columns = {}
+        for number in range(analytes):
+            columns |= {f"lab{number}": GLUCOSE + number, unit.format(number): ["mg/dL"] * ROWS}
+        normalized.clear()
+        describe(table(**columns), "t.csv")
+        return len(normalized)
+
+    assert 0 < work(20) <= 2 * work(10)
