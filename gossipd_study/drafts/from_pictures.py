@@ -45,6 +45,7 @@ def draft_from_pictures(options: DraftOptions, notify: Notify) -> ModelDraft:
     path = Path(options.path).expanduser()
     contents = folders.contents(path)
     classes = _choose_classes(path, contents, options.classes, notify)
+    nesting = contents.nesting(confirmed={_folder_name(typed) for typed in options.classes})
     account = Account()
     pictures_report.add_skipped(account, contents, path)
     # Without patterns for file names, only DICOM headers define groups of records.
@@ -79,6 +80,7 @@ def draft_from_pictures(options: DraftOptions, notify: Notify) -> ModelDraft:
         class_counts=[len(files) for _, _, files in contents if files],
         account=account,
         classes=classes,
+        questions=[nesting.question()] if nesting else [],
     )
 
 

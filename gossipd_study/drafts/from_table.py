@@ -29,6 +29,7 @@ from gossipd_study.drafts.wide import Adjustment, adjust_for_width
 from learner.data.account import Account
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import Table
+from learner.data.tables.files.second_headers import second_headers_in
 from learner.data.tables.matching import fit
 from learner.data.tables.source import opened
 from learner.errors import LearnerError
@@ -49,6 +50,10 @@ PICTURES_NOT_USED = Message("pictures that could not be used when this was draft
 def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
     """Read the table, and choose columns, base and network. Raises LearnerError."""
     table = opened(options.path, options.own)
+    second_headers = second_headers_in(table.notes)
+    for note in second_headers:
+        if note.is_clear:
+            raise LearnerError("data", note.message.prefixed(f"{options.path}: "))
     try:
         options = replace(options, plan=analysis_plan.with_headings(options.plan, table))
         inputs = _choose_inputs(table, options, notify)
@@ -95,7 +100,11 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
         outcome_count=1 if task.has_events else len(outcomes),  # time and status count as one
         adjustment=adjustment,
         statistics_section=statistics,
-        questions=[*footer_questions(table), *questions],
+        questions=[
+            *(note.message for note in second_headers),
+            *footer_questions(table),
+            *questions,
+        ],
     )
 
 

@@ -70,7 +70,7 @@ class ModelDraft:
     adjustment: Adjustment = field(default_factory=Adjustment)
     """Changes for a table with very many columns, or with several rows for each patient."""
     questions: Sequence[Message] = ()
-    """The open questions about the table's cells, its footer and the statistics."""
+    """The open questions about the rows, cells or folders, and about the statistics."""
     statistics_section: str = ""
     """The TOML of [statistics], or ''."""
 

@@ -70,6 +70,8 @@ def describe(path: Path) -> Report:
     shown = "; ".join(f"{count} of {text}" for text, count in formats.most_common(SHOWN_FORMATS))
     report = Report(f"{path.name}: images: {shown}", fits=not damaged)
     report.add_fact("classes: " + ", ".join(f"{name} {count}" for name, count in classes.items()))
+    if nesting := contents.nesting():
+        report.add_findings([nesting.question()])
     _describe_patients(report, contents)
     _describe_unused_bits(report, brightest_by_depth)
     if mask_finding := masks.in_folder(path, contents.paths):  # segmentation masks

@@ -31,6 +31,7 @@ from learner.data.tables.events import time_and_event
 from learner.data.tables.files.cells import Numbers, number_text
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table, missing
+from learner.data.tables.files.second_headers import SecondHeaderNote, second_headers_in
 from learner.data.tables.forms import as_codes
 from learner.data.tables.matching import MatchedTable, fit
 from learner.data.tables.own_codes import as_meant, by_column, unknown_columns, with_job_names
@@ -49,8 +50,8 @@ SAMPLED_ODD_CELLS = 1000
 def describe(table: Table, file_name: str, own: OwnTable | None = None) -> Report:
     """Report each column's heading, the kind that a draft would give it, and its values."""
     own = own or OwnTable()
-    report = Report(_title(table, file_name))
-    report.add_findings(footer_questions(table))
+    report = _report_on_rows(table, file_name)
+    report.fits = not any(note.is_clear for note in second_headers_in(table.notes))  # as in a draft
     # The settings of a daemon may be for another table.
     report.add_findings(
         suffixed(message, " here") for message in unknown_columns(table.columns, own)
@@ -76,8 +77,13 @@ def describe(table: Table, file_name: str, own: OwnTable | None = None) -> Repor
     return report
 
 
-def _title(table: Table, file_name: str) -> str:
-    return "; ".join([f"{file_name}: {len(table)} rows", *table.notes])
+def _report_on_rows(table: Table, file_name: str) -> Report:
+    """Begin a report with how the file was read, and with the rows that may be no records."""
+    remarks = [note for note in table.notes if not isinstance(note, SecondHeaderNote)]
+    report = Report("; ".join([f"{file_name}: {len(table)} rows", *remarks]))
+    report.add_findings(note.message for note in second_headers_in(table.notes))
+    report.add_findings(footer_questions(table))
+    return report
 
 
 def _column_facts(table: Table, drafted: Draft) -> list[str]:
@@ -142,8 +148,7 @@ def compare(
     Without `is_strict`, findings that jobs of earlier releases tolerate are only notes (see `fit`).
     `other_losses` counts data that were dropped elsewhere, such as the ends of long texts. They are
     added to `report.account`."""
-    report = Report(_title(table, file_name))
-    report.add_findings(footer_questions(table))
+    report = _report_on_rows(table, file_name)
     own_with_matching = with_job_names(own.for_table(table.columns), columns, table.columns)
     codes = _codes_by_name(table, columns, own_with_matching)
     fitted = fit(table, columns, own_with_matching, is_strict=is_strict, can_ask=is_strict)

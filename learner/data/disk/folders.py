@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import unicodedata
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING
@@ -26,8 +26,10 @@ from gossipd.inputs.preparation import AS_STORED, BY_RECORD, NEWEST, UNNAMED
 from gossipd.messages import Message, Remedy
 from learner.data.disk.left_out import FORBIDDEN, LeftOut
 from learner.data.disk.listing import SYSTEM_FOLDERS, listed
+from learner.data.disk.nested_folders import MOVE, Nesting, find_nesting
 from learner.data.disk.picture_groups import Groups, groups_of, telling
 from learner.data.messages import chained, suffixed
+from learner.data.tables.files.notation import named
 from learner.errors import LearnerError
 
 if TYPE_CHECKING:  # `gossipd data check` lists folders, and would wait seconds for torch
@@ -101,6 +103,10 @@ class Contents:
     @property
     def paths(self) -> list[Path]:
         return [file for *_, files in self for file in files]
+
+    def nesting(self, confirmed: Collection[str] = ()) -> Nesting | None:
+        """Find class folders that hold the same folders, apart from the `confirmed` classes."""
+        return find_nesting(self.split_folders, self.images, confirmed)
 
     def refusal(self, message: Message | str) -> LearnerError:
         """The error for missing images, with the reasons for the files that are not used."""
@@ -195,17 +201,17 @@ class ImageFiles:
 def not_readable(damaged: Sequence[tuple[Path, PictureDamaged]]) -> LearnerError:
     """Build the error that names damaged files. DICOM files are only counted, because the error
     goes into the log, and their paths often have the patient's id."""
-    named = [(file, Message.of(error)) for file, error in damaged if not _is_dicom(file)]
-    shown = named[:MAX_NAMED]
+    with_names = [(file, Message.of(error)) for file, error in damaged if not _is_dicom(file)]
+    shown = with_names[:MAX_NAMED]
     message = Message(
         ", ".join(f"{file} ({why})" for file, why in shown),
         page=", ".join(f"{file} ({why.for_page()})" for file, why in shown),
     )
-    if len(named) > MAX_NAMED:
-        message = suffixed(message, f" and {len(named) - MAX_NAMED} others")
-    if dicom_count := len(damaged) - len(named):
+    if len(with_names) > MAX_NAMED:
+        message = suffixed(message, f" and {len(with_names) - MAX_NAMED} others")
+    if dicom_count := len(damaged) - len(with_names):
         count = "1 DICOM file" if dicom_count == 1 else f"{dicom_count:,} DICOM files"
-        if named:
+        if with_names:
             count = f" and {count}"
         message = suffixed(
             message, f"{count} (gossipd data check FOLDER has the names)", page=count
@@ -257,6 +263,8 @@ def read(
     load_images = _images if decode else ImageFiles
     x, *x_test = (load_images(files.paths, look) for files, _ in labelled)
     notes = content.left_out.notes()
+    if not names and (nesting := content.nesting()):
+        notes.append(nesting.note())
     if has_converted_colours and version < BY_RECORD:
         notes.append(AS_STORED_COLOURS)
     return Folder(
@@ -388,6 +396,10 @@ def _labelled(
     folders = content.images[index]
     label_by_class = {_class_name(name, preparation): label for label, name in enumerate(names)}
     if extra := folders.keys() - label_by_class.keys():
+        nesting = content.nesting(confirmed=label_by_class)
+        if nesting and not label_by_class.keys().isdisjoint(nesting.inner):
+            finding = f"{path}: the folders of the classes are inside {named(nesting.outer)}"
+            raise LearnerError("data", Message(finding, MOVE))
         raise LearnerError(
             "data",
             Message(

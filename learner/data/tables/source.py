@@ -24,6 +24,7 @@ from learner.data.tables import picture_inputs, plain_numbers
 from learner.data.tables.converting import Problem
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table, missing, read
+from learner.data.tables.files.second_headers import second_headers_in
 from learner.data.tables.matching import MatchedTable, fit
 from learner.data.tables.samples import Samples, samples
 from learner.errors import LearnerError
@@ -68,7 +69,7 @@ def by_columns(
     is_strict = data is not None and data.preparation >= WHOLE
     fitted = fit(table, wanted, own, is_strict=is_strict)
     if fitted.problems:
-        raise does_not_fit(source, fitted.problems, own)
+        raise does_not_fit(source, table, fitted.problems, own)
     # `of_cells` gives the base's features of a text or a picture. It encodes texts on demand.
     # Pictures are encoded now, and then looked up by their paths.
     of_cells: CellEncoding | None = encoding
@@ -89,8 +90,12 @@ def by_columns(
     )
 
 
-def does_not_fit(source: str, problems: Sequence[Problem], own: OwnTable) -> LearnerError:
-    messages = [problem.with_column() for problem in problems[:SHOWN_PROBLEMS]]
+def does_not_fit(
+    source: str, table: Table, problems: Sequence[Problem], own: OwnTable
+) -> LearnerError:
+    """Build the error for a table's problems. A second header may cause them, so it is first."""
+    messages = [note.message for note in second_headers_in(table.notes)]
+    messages += [problem.with_column() for problem in problems[:SHOWN_PROBLEMS]]
     if len(problems) > SHOWN_PROBLEMS:
         messages.append(Message(f"and {len(problems) - SHOWN_PROBLEMS} more"))
     message = chained(messages).prefixed(

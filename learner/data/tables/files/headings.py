@@ -21,6 +21,7 @@ from gossipd.inputs.columns import NUMBER, is_missing, number
 from gossipd.inputs.missing_words import is_missing_word
 from gossipd.inputs.preparation import SPACED, SUBHEADINGS, WHOLE
 from gossipd.messages import Message
+from learner.data.tables.files import second_headers
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
     LeftOutNote,
@@ -87,6 +88,7 @@ def find_start(rows: Sequence[Row], preparation: int) -> Start:
             notes.append(f"further headings seem to be read as records ({lines}): delete them")
     if doubtful:
         notes.append(f"line {doubtful.begin} is read as a record: delete it if it has headings")
+    notes += second_headers.above_records(rows[:first_record], header=rows[place])
     return Start(names, first_record, bool(preamble_length), tuple(notes))
 
 

@@ -10,7 +10,8 @@ Rules kept here:
   (`notation`). If a column can be read in two ways, only that column is unusable (`unclear`);
 - a table beyond the limits in `sizes` is refused before it is read;
 - empty rows, a row with sums below the table, and repeated lines of names are left out, with a
-  note that names their lines.
+  note that names their lines. A line of names that differs from the header stays, with a note
+  (`second_headers`).
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from learner.data.tables.files import (
     packing,
     parquet,
     parquet_folders,
+    second_headers,
     sizes,
     statistics,
     text_chunks,
@@ -301,6 +303,7 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
     elif spaced:
         table.needed_preparation = SPACED
     _drop_superfluous_rows(table, contents)
+    table.notes += second_headers.among_records(table.named_columns(), table.places)
     return table
 
 

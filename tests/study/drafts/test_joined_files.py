@@ -1,0 +1,205 @@
+"""Tables and folders of pictures that were put together from several."""
+
+from dataclasses import replace
+
+import pytest
+from PIL import Image
+
+from benchmarks.tables.variants import workbook
+from gossipd.inputs.preparation import NEWEST, REDUCED
+from gossipd_study.drafts.check import check
+from gossipd_study.drafts.drafted_job import draft_job
+from learner.data.dataset import load_job
+from learner.data.disk import folders
+from learner.data.tables.files import sizes
+from learner.data.tables.files.reading import read
+from learner.data.tables.files.second_headers import second_headers_in
+from learner.errors import LearnerError
+from learner.job.columns import OwnTable
+from learner.job.reading import job_from_toml
+
+NAMES = ["age", "creatinine", "sex", "outcome"]
+SWAPPED = ["creatinine", "age", "sex", "outcome"]
+CLASSES = ("blight", "mildew", "sound")
+
+
+@pytest.fixture(autouse=True)
+def in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def records(count, order=NAMES):
+    rows = []
+    for n in range(count):
+        values = [30 + n % 50, 0.5 + n % 7 / 4, "mf"[n % 2], "home" if n % 3 else "transfer"]
+        rows.append([values[NAMES.index(name)] for name in order])
+    return rows
+
+
+def write(lines, separator=","):
+    if separator == "xlsx":
+        raw = workbook(lines)
+    else:
+        raw = "".join(separator.join(map(str, line)) + "\n" for line in lines).encode()
+    with open("ward", "wb") as file:
+        file.write(raw)
+
+
+def drafted(source="csv:ward", predict=("outcome",), **flags):
+    """Return the draft's job, and all that its founder is told."""
+    said = []
+    text = draft_job(source, predict, "", OwnTable(), 1, base="none", say=said.append, **flags)
+    return job_from_toml(text, source="the job"), "\n".join(map(str, said))
+
+
+def checked(source="csv:ward", job=None):
+    fits, lines = check(source, job, OwnTable())
+    return fits, "\n".join(lines)
+
+
+@pytest.mark.parametrize("separator", [",", ";", "xlsx"])
+@pytest.mark.parametrize("above", [0, 1, 60])
+def test_names_in_another_order_stop_a_draft(separator, above):
+    write([NAMES, *records(above), SWAPPED, *records(40, SWAPPED)], separator)
+    said = f"another order (line {above + 2}), so the rows below are misread: creatinine as age"
+    with pytest.raises(LearnerError) as refusal:
+        drafted()
+    assert said in str(refusal.value)
+    fits, text = checked()
+    assert not fits
+    assert text.count(said) == 1
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        ["Creatinine", "AGE ", "Sex", "Outcome"],
+        ["creatinine (mg/dL)", "age (years)", "sex", "outcome"],
+        ["\ufeffage", "creatinine", "sex", "outcome"],
+        ['\ufeff"age"', '"creatinine"', '"sex"', '"outcome"'],
+        ["Age", "Creatinine", "Sex", "Outcome"],
+    ],
+)
+def test_so_do_the_names_in_another_spelling(line):
+    write([NAMES, *records(60), line, *records(40)])
+    with pytest.raises(LearnerError, match=r"column names .*\(line 62\)"):
+        drafted()
+
+
+def test_a_line_with_most_of_the_names_is_asked_about():
+    write([NAMES, *records(60), ["crea", "age", "sex", "outcome"], *records(40, SWAPPED)])
+    assert "(line 62), so the rows below are misread: age as creatinine" in drafted()[1]
+
+
+def test_a_first_part_that_is_taken_for_a_preamble_is_asked_about():
+    write([NAMES, *records(2), [], SWAPPED, *records(90, SWAPPED)])
+    assert "line 1 has the column names of line 5 in another order" in drafted()[1]
+
+
+def test_each_chunk_of_a_long_file_names_its_second_headers(monkeypatch):
+    monkeypatch.setattr(sizes, "chunk_rows", lambda columns: 50)
+    write([NAMES, *records(160), SWAPPED, *records(40, SWAPPED)])
+    chunks = read("ward", in_chunks=True).chunks()
+    (note,) = [note for chunk in chunks for note in second_headers_in(chunk.notes)]
+    assert "(line 162)" in note
+
+
+@pytest.mark.parametrize("preparation", [REDUCED, NEWEST])
+def test_a_stored_job_reads_the_same_rows_and_says_so(preparation):
+    write([NAMES, *records(60)])
+    job, _ = drafted()
+    job = replace(job, data=replace(job.data, source="csv:ward", preparation=preparation))
+    write([NAMES, *records(600), SWAPPED, *records(2, SWAPPED)])
+    table = read("ward", preparation=preparation)
+    assert list(table.columns["age"])[-3:] == ["creatinine", "0.5", "0.75"]
+    assert "another order (line 602)" in checked(job=job)[1]
+    with pytest.raises(LearnerError, match=r"does not fit the job. the column names .*line 602"):
+        load_job(job, "", "")
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        pytest.param([NAMES, *records(30), NAMES, *records(30)], id="the same header"),
+        pytest.param([NAMES, *records(30), [40, 1, "sex", "home"]], id="one name"),
+        pytest.param([[0, 1, 2], *[[5, 6.5, 7]] * 9, [2, 0, 1]], id="numbers as names"),
+        pytest.param(
+            [["ann", "bob", "cy"], *[["bob", "cy", "ann"], ["cy", "ann", "bob"]] * 9],
+            id="all rows are names",
+        ),
+        pytest.param(
+            [["cat", "dog"], *[["dog", "eel"], ["fox", "cat"]] * 9, ["dog", "cat"]],
+            id="names are values",
+        ),
+        pytest.param([NAMES, [name.title() for name in NAMES], *records(30)], id="labels"),
+    ],
+)
+def test_a_table_that_only_looks_joined_is_left_alone(lines):
+    write(lines)
+    assert second_headers_in(read("ward").notes) == []
+    assert checked()[0]
+
+
+def pictures(tmp_path, paths):
+    for number, path in enumerate(paths):
+        folder = tmp_path / "leaves" / path
+        folder.mkdir(parents=True)
+        for n in range(2):
+            Image.new("L", (8, 8), 2 * number + n).save(folder / f"{number}-{n}.png")
+
+
+def below(*outer, inner=CLASSES):
+    return [f"{folder}/{name}" for folder in outer for name in inner]
+
+
+@pytest.mark.parametrize(
+    ("paths", "outer"),
+    [
+        (below("Training", "Testing"), "Testing, Training"),
+        (below("Bern", "Graz", "Ulm"), "Bern, Graz, Ulm"),
+        (below("a/images", "b/images"), "a, b"),
+        (below("train/a", "train/b", "test/a"), "a, b"),
+        ([*below("a"), *below("b", inner=("Blight", "MILDEW"))], "a, b"),
+        ([*below("a", inner=[*CLASSES, *"uvwxyz"]), *below("b"), "unsorted"], "a, b"),
+    ],
+)
+def test_folders_that_hold_the_same_folders_are_asked_about(tmp_path, paths, outer):
+    pictures(tmp_path, paths)
+    question = f"the folders {outer} are read as the classes, but hold the same folders: blight"
+    assert question.lower() in drafted("folder:leaves", ())[1].lower()
+    assert question.lower() in checked("folder:leaves")[1].lower()
+
+
+def test_the_owner_confirms_such_classes_by_naming_them(tmp_path):
+    pictures(tmp_path, below("cat", "dog", inner=("front", "side")))
+    job, said = drafted("folder:leaves", (), classes=["cat", "dog"])
+    assert job.data.classes == ("cat", "dog")
+    assert "same folders" not in said + checked("folder:leaves", job)[1]
+
+
+@pytest.mark.parametrize(
+    "paths",
+    [
+        below("train", "test"),
+        below("cat", "dog", inner=["images"]),
+        [*below("ill", inner="abcde"), *below("well", inner="defgh")],
+    ],
+)
+def test_ordinary_folders_raise_no_question(tmp_path, paths):
+    pictures(tmp_path, paths)
+    assert folders.contents(tmp_path / "leaves").nesting() is None
+
+
+def test_a_job_without_classes_keeps_the_outer_folders_and_says_so(tmp_path):
+    pictures(tmp_path, below("Training", "Testing"))
+    folder = folders.read(tmp_path / "leaves", (), folders.Look(8))
+    assert (folder.names, len(folder.y)) == (("Testing", "Training"), 12)
+    (note,) = map(str, folder.notes)
+    assert "hold the same folders" in note
+    assert "blight" not in note, "an inner folder may be a patient's"
+
+
+def test_a_partner_is_told_where_the_classes_of_the_job_are(tmp_path):
+    pictures(tmp_path, below("Training", "Testing"))
+    with pytest.raises(LearnerError, match="the classes are inside Testing, Training; move"):
+        folders.read(tmp_path / "leaves", CLASSES, folders.Look(8))
