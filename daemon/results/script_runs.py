@@ -37,6 +37,7 @@ from daemon.job.state.run_table import (
     last_row_like,
     outcome_key,
     read_outcome,
+    read_revisions,
     read_rows,
     row_of,
 )
@@ -45,6 +46,7 @@ from daemon.results.run_history import ENDS, stored_history
 from daemon.storage.job_store import JobStore
 from gossipd.api.runs import DescribedRun, RunOwner
 from gossipd.script.runs.credentials import without_credentials
+from learner.job.algorithms import UNKNOWN_REVISION, settled_revision
 from learner.job.settings import Job
 from learner.metadata.checkpoint_metadata import checkpoint_files
 from learner.schema import as_table, flat
@@ -52,9 +54,12 @@ from learner.schema import as_table, flat
 QUESTION = "How well does a joint model predict the outcome?"
 OF_EARLIER_MODEL = "The script's evaluate has not seen the final model of this run."
 NOT_SAVED = "The final model of this run could not be saved here."
+REVISED = "This run went on with another revision of its algorithm: {}."
 SAME_SETTINGS = "The same settings."
 # These settings say which run it is, and not how it trains.
 NOT_COMPARED = ("experiment.", "training.start")
+ALGORITHM = "algorithm.name"
+REVISION = "algorithm.revision"  # no job has this key, but runs are compared by it as by a setting
 CONFIG = "experiment.config."
 MAX_MERGES = 10_000  # a finished run gets one more stored merge each time it is started again
 
@@ -83,6 +88,11 @@ class _Run:
     versions: list[str]
     settings: _Settings
     outcome: Outcome | None
+    revisions: list[str]  # of its algorithm, the oldest first; empty if it has not trained here
+
+    @property
+    def revision(self) -> str:
+        return ", then ".join(self.revisions) or UNKNOWN_REVISION
 
     @property
     def config(self) -> dict[str, Any]:
@@ -101,6 +111,7 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
     """
     runs = _read_runs(job.local.run_table, posted)
     differing = _differing_keys([run for run in runs if run.number is not None])
+    has_revised_algorithm = _has_revised_algorithm(runs)
     # Numbers the experiments 1, 2, 3 … for the table, by their `experiment.number`.
     experiments: dict[int, int] = {}
     repeats = Counter[str]()  # how many runs so far had the same name, config and settings
@@ -110,6 +121,8 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         name = run.settings["experiment.run"]
         config = run.config
         settings = {key: run.settings[key] for key in differing}
+        if has_revised_algorithm and run.revisions:
+            settings[REVISION] = run.revision
         if experiment := run.settings["experiment.number"]:
             experiments.setdefault(experiment, len(experiments) + 1)
         repeat_key = json.dumps([name, config, settings], sort_keys=True)
@@ -191,10 +204,28 @@ def _read_runs(store: Readable, posted: PostedJob) -> list[_Run]:
     for number, row in enumerate(rows, start=1):
         version = row.versions[-1]
         text = posted.text if version == posted.run else store.get(job_key(version))
-        runs.append(_Run(number, row.versions, _Settings(text), read_outcome(store, row)))
+        settings = _Settings(text)
+        revisions = _revisions(store, row, settings[ALGORITHM])
+        runs.append(_Run(number, row.versions, settings, read_outcome(store, row), revisions))
     if current is None:
-        runs.append(_Run(None, [posted.run], _Settings(posted.text), None))
+        runs.append(_Run(None, [posted.run], _Settings(posted.text), None, []))
     return runs
+
+
+def _revisions(store: Readable, row: Row, algorithm: str) -> list[str]:
+    """Return the revisions with which a run has trained its last version's `algorithm`."""
+    revisions = []
+    for version in row.versions:
+        is_last = version == row.versions[-1]
+        if is_last or _Settings(store.get(job_key(version)))[ALGORITHM] == algorithm:
+            revisions += read_revisions(store, version)
+    return list(dict.fromkeys(settled_revision(algorithm, revision) for revision in revisions))
+
+
+def _has_revised_algorithm(runs: list[_Run]) -> bool:
+    """Whether two runs have trained with different revisions of one algorithm."""
+    trained = {(run.settings[ALGORITHM], run.revision) for run in runs if run.revisions}
+    return len(trained) > len({algorithm for algorithm, _ in trained})
 
 
 @functools.cache
@@ -253,7 +284,10 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
         "missing": "",
         "last_complete_round": None,
         "mean_metrics": {},
+        "algorithm_revision": run.revision,
     }
+    if len(run.revisions) > 1:
+        entry["warnings"].append(REVISED.format(run.revision))
     if outcome is not None:
         _add_outcome(entry, outcome, me=job.local.overlay.my_id)
         return entry

@@ -26,6 +26,9 @@ class ScriptRun(TypedDict, total=False):
     name: Annotated[str, "as in gossipd.attach(run=…), or ''"]
     config: Annotated[dict[str, bool | int | float | str], "the values of gossipd.config"]
     settings: Annotated[dict[str, Any], "the job's settings that differ between the rows, by key"]
+    algorithm_revision: Annotated[
+        str, "with which it trained here, or unknown; also in `settings` if the rows differ in it"
+    ]
     experiment: Annotated[int | None, "1, 2, 3 …, the same for all runs of one command; or null"]
     repeat: Annotated[int, "1, and more if earlier rows have the same name, config and settings"]
     versions: Annotated[list[str], "the `run` of each version as which it trained, oldest first"]

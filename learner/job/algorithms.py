@@ -60,6 +60,12 @@ TRAITS = {
     "scaffold": Traits(asynchronous=False, robust=False, over_rounds=True),
 }
 ALGORITHMS = tuple(TRAITS)
+# Raise an algorithm's revision with each change of its results, in whichever file. Stored runs name
+# their revision, and results of different revisions are never pooled.
+REVISIONS = dict.fromkeys(ALGORITHMS, 1) | {
+    "scaffold": 3,  # 0.5.0, 0.6.0 and 0.7.0 each had another update
+}
+UNKNOWN_REVISION = "unknown"  # of the runs that releases before 0.8.0 have stored
 # Traits that an algorithm got after it was released. A user's class may inherit them, although an
 # older job for that class does not state them. `learner.algorithms` accepts that difference.
 GAINED = dict.fromkeys(
@@ -88,6 +94,13 @@ def traits_of(name: str, stated: Mapping[str, Any]) -> Traits:
         return TRAITS[name]
     known = {field.name for field in fields(Traits)}
     return Traits(**{key: stated[key] for key in known & stated.keys()})
+
+
+def settled_revision(name: str, stored: str) -> str:
+    """Return a stored run's revision of the algorithm `name`. An unknown one can only be the first
+    if that algorithm has never had another.
+    """
+    return "1" if stored == UNKNOWN_REVISION and REVISIONS.get(name) == 1 else stored
 
 
 def those(have: Callable[[Traits], bool]) -> str:

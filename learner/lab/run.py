@@ -18,12 +18,13 @@ import torch
 from torch import Tensor
 
 from gossipd.tasks.scoring import Scoring
+from learner.algorithms.revisions import revision_of
 from learner.data import dataset as data
 from learner.data import partition
 from learner.data.dataset import Dataset
 from learner.data.features.setting import Setting
 from learner.errors import LearnerError, explaining_gpu_memory
-from learner.job.algorithms import Traits, those
+from learner.job.algorithms import UNKNOWN_REVISION, Traits, those
 from learner.job.settings import Job
 from learner.job.wires import chosen, with_wire
 from learner.lab.clock import Asynchronous
@@ -99,6 +100,7 @@ class Outcome:
     # The most bytes that one peer has sent to all others together. It is counted only with secure
     # aggregation, a plan or a script, and is 0 otherwise.
     bytes_sent: int = 0
+    revision: str = UNKNOWN_REVISION  # of the job's algorithm (`learner.algorithms.revisions`)
 
     @property
     def accuracy(self) -> float:
@@ -220,6 +222,8 @@ def complete(
     """
     job = outcome.job
     is_gossip = outcome.kind == "gossip"
+    if outcome.kind != "federated":  # its server ignores the job's algorithm
+        outcome.revision = revision_of(job.algorithm.name)
     _train(peers, outcome, snapshots, on_round, is_over)
     sent = peers.round * peers.vectors_sent
     # With `gossip.fragments`, a gossip message has only one fragment of the model.

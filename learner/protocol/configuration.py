@@ -10,6 +10,7 @@ from typing import Any
 
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
+from learner.job.algorithms import UNKNOWN_REVISION
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,3 +84,4 @@ class Configured:
     has_converted_colours: bool = False
     # If the checkpoint has a script's steps that are not mixed yet: how many rounds they cover.
     resumed_span: int = 1
+    revision: str = UNKNOWN_REVISION  # of the job's algorithm (`learner.algorithms.revisions`)

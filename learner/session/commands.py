@@ -25,6 +25,7 @@ from gossipd.script.model import frozen
 from learner import algorithms
 from learner.algorithms.by_clock import RoundClock
 from learner.algorithms.finishing import Finishes, finish
+from learner.algorithms.revisions import revision_of
 from learner.algorithms.scaffold import Scaffold
 from learner.attacks.live_attacker import Attacker, training_data
 from learner.data.dataset import Dataset
@@ -209,6 +210,7 @@ class Session:
             message_bytes=self._exchange.message_bytes,
             exchanged=(*self._algorithm.exchanged, *self._algorithm.scalars),
             keeps_sum=self._algorithm.traits.keeps_sum,
+            revision=revision_of(self._job.algorithm.name),
             round=self.round,
             samples=self._trainer.samples[0],
             test_samples=len(self._data.y_test),

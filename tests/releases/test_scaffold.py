@@ -10,6 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from cli.gossipd import main
+from learner.job.algorithms import REVISIONS
 from tests.releases.answers import comparable
 from tests.releases.networks import Network, algorithm_at, outcome_of, stop
 from tests.releases.programs import RELEASES, TODAY, unexplained
@@ -93,6 +94,8 @@ def test_a_stopped_experiment_goes_on_after_an_upgrade_and_after_a_downgrade(net
     assert not unexplained("experiments", commit, *comparable(then, ann.call("job.show")))
     check_continued([network.script(ann, TODAY, "ann"), network.script(bob, commit)], stopped)
     assert algorithm_at(bob) == ("scaffold", "samples")
+    revisions = {run["name"]: run["algorithm_revision"] for run in bob.call("job.runs")["runs"]}
+    assert revisions == {"first": "unknown", "second": f"unknown, then {REVISIONS['scaffold']}"}
     stop(ann.process, bob.process)
 
     # Both go back, and one is upgraded again.

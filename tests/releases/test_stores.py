@@ -10,8 +10,10 @@ import pytest
 from learner.experiments.__main__ import main
 from learner.experiments.store import reuse
 from learner.experiments.store.results import Results
+from learner.experiments.store.revisions import told_apart
+from learner.job.algorithms import REVISIONS
 from tests.releases.answers import comparable
-from tests.releases.programs import COMMITS, observe
+from tests.releases.programs import COMMITS, RELEASES, observe
 
 JOB = """
 [job]
@@ -38,6 +40,17 @@ EXPERIMENTS = {
     "measured": f'measures = true\nlandscapes = ["models"]\n{SYNC}',
     "refused by 0396abb": f"{SYNC}gossip.fragments = 2\nalgorithm.contraction = 0.5",
 }
+SCRIPT = """
+import torch, gossipd
+
+model = torch.nn.Linear(1, 1)
+optimizer = torch.optim.SGD(model.parameters(), 0.1)
+peer = gossipd.attach(model, optimizer, steps=4, evaluate=lambda: {"loss": 1.0})
+while not peer.finished:
+    optimizer.zero_grad()
+    model(torch.ones(1)).square().sum().backward()
+    optimizer.step()
+"""
 KNOWN = {
     **dict.fromkeys(COMMITS, tuple(EXPERIMENTS)),
     "0410fba": ("grid", "liars", "async", "arrays"),
@@ -107,6 +120,9 @@ def test_the_store_of_a_release_goes_on(tmp_path, files, lab, commit):
         if reason := COMPUTED_AGAIN.get((commit, name)):
             assert reason in errors, name
             assert rows(store)[0][:-1] == before[0], "the earlier run stays"
+            if reason == reuse.CORRECTED:
+                earlier, later = told_apart(Results(store / "lab-results").runs(name))
+                assert earlier.spec.label != later.spec.label, "a report does not pool them"
         else:
             assert (errors, rows(store)) == ("", before), name
             answer = json.loads(printed)
@@ -134,3 +150,28 @@ def test_a_store_of_0410fba_goes_on_after_0396abb_has_continued_it(tmp_path, fil
     before = rows(store)
     assert len(before[0]) == 11, "0396abb gave the run a key, and did not compute it again"
     assert (lab(store, "run", files["liars"], "--json").err, rows(store)) == ("", before)
+
+
+def check_computed_again(tmp_path, lab, commit, text):
+    """A release's run is not pooled with today's, and is kept."""
+    file = tmp_path / "revised.toml"
+    file.write_text(f'name = "revised"\n{text}')
+    observe("stores", commit, tmp_path, file)
+    before = rows(tmp_path)[0]
+    assert reuse.EARLIER_REVISION in lab(tmp_path, "run", file, "--json", "--workers", 1).err
+    assert rows(tmp_path)[0][:-1] == before
+    earlier, later = told_apart(Results(tmp_path / "lab-results").runs())
+    assert earlier.spec.label.endswith("(revision unknown)")
+    assert later.spec.label == f"scaffold revision {REVISIONS['scaffold']}"
+    assert lab(tmp_path, "run", file, "--json").err == ""
+
+
+@pytest.mark.parametrize("commit", [one.commit for one in RELEASES if 21 <= one.protocol <= 23])
+def test_scaffold_of_a_release_without_revisions_is_computed_again(tmp_path, lab, commit):
+    check_computed_again(tmp_path, lab, commit, f'{SYNC}algorithm = "scaffold"')
+
+
+@pytest.mark.parametrize("commit", ["623938d7", "b7cd5bc0"])
+def test_so_is_a_script_whose_stored_job_does_not_name_scaffold(tmp_path, lab, commit):
+    (tmp_path / "train.py").write_text(SCRIPT)
+    check_computed_again(tmp_path, lab, commit, 'script = "train.py"\njob.partition.parts = 2')

@@ -43,7 +43,9 @@ from daemon.job.state.run_table import (
     last_row_like,
     outcome_key,
     read_outcome,
+    read_revisions,
     read_rows,
+    revisions_key,
     row_of,
 )
 from learner.job.settings import Job
@@ -60,9 +62,10 @@ class FinalFigures:
     for a job whose runs are not in the table.
     """
 
-    def __init__(self, local: LocalPeer, job: Job) -> None:
+    def __init__(self, local: LocalPeer, job: Job, revision: str) -> None:
         self._local = local
         self._job = job
+        self._revision = revision  # of the algorithm, as the learner runs it
         self._run = local.progress.run
         self._round = 0  # the last round that was added
         self._newest: dict[str, float] = {}  # the last value of each metric in any round
@@ -162,9 +165,12 @@ class FinalFigures:
                 rows.append(row)
             row.versions.append(self._run)
         values = {TABLE: encoded(rows), job_key(self._run): self._job.to_json()}
-        # An empty text deletes the stored `Outcome`.
+        revisions = read_revisions(store, self._run)
         if self._has_trained:
-            values[outcome_key(row.versions[0])] = ""
+            values[outcome_key(row.versions[0])] = ""  # this deletes the stored `Outcome`
+            if self._revision not in revisions:
+                revisions.append(self._revision)
+        values[revisions_key(self._run)] = encoded(revisions)
         store.put(values)
         self._row = row
         return row

@@ -62,7 +62,7 @@ class Monitors:
         drops = decode_drops(local.store.get(DROPS_KEY), local.progress.run)
         local.progress.health.drops = drops
         self._collapse = Collapse(job, drops, data_since=configured.data_since)
-        self.final_figures = FinalFigures(local, job)
+        self.final_figures = FinalFigures(local, job, configured.revision)
         self._monitors: list[Monitor] = [
             self.final_figures,
             self._collapse,

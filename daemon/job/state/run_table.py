@@ -1,9 +1,10 @@
 """Stores the table of the runs that scripts have trained at this peer in one job.
 
 Each row is one run, such as one fold. A run usually has one version, but an unfinished run can go
-on under later ones. The store has three kinds of entries for this:
+on under later ones. The store has four kinds of entries for this:
 - the list of all `Row`s. Rows are only appended, so a run's number stays;
 - the job of each version, under its id;
+- the revisions of the algorithm with which each version has trained here, under its id;
 - each ended run's `Outcome`, under the id of its first version.
 
 All commands, API methods and pages read these entries, which outlive the run's checkpoints.
@@ -23,6 +24,7 @@ import msgspec
 from daemon.job.state.contribution import read_tally
 from daemon.storage.job_store import JobStore
 from daemon.storage.store import StoreFailed
+from learner.job.algorithms import UNKNOWN_REVISION
 from learner.job.sections.experiment import Experiment
 from learner.job.settings import Job
 from learner.metadata.model_figures import Figures
@@ -190,6 +192,21 @@ def job_key(version: str) -> str:
     return f"record job {version}"
 
 
+def revisions_key(version: str) -> str:
+    """Return the store's key for the result of `read_revisions`."""
+    return f"record revisions {version}"
+
+
+def read_revisions(store: Readable, version: str) -> list[str]:
+    """Read the revisions of the algorithm with which a version has trained here, the oldest first.
+    It has several if it went on after an upgrade.
+    """
+    if text := store.get(revisions_key(version)):
+        return msgspec.json.decode(text, type=list[str])
+    is_of_earlier_release = bool(store.get(job_key(version)))
+    return [UNKNOWN_REVISION] if is_of_earlier_release else []
+
+
 def outcome_key(version: str) -> str:
     """Return the store's key for the `Outcome` of the run with this first version."""
     return f"record outcome {version}"
@@ -221,7 +238,7 @@ def last_owners(store: Readable) -> list[Owner]:
     return next((outcome.owners for outcome in outcomes if outcome is not None), [])
 
 
-def encoded(value: list[Row] | Outcome) -> str:
+def encoded(value: list[Row] | list[str] | Outcome) -> str:
     return msgspec.json.encode(value).decode()
 
 

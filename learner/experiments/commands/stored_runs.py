@@ -18,6 +18,7 @@ from learner.experiments.landscape import drawing
 from learner.experiments.report.words import aligned, number, percent
 from learner.experiments.store.export import write_csv, write_parquet
 from learner.experiments.store.results import Results, StoredRun
+from learner.experiments.store.revisions import algorithm_of
 from learner.lab.experiment import Spec
 from learner.lab.run import Outcome
 from learner.schema import flat
@@ -44,15 +45,12 @@ def list_runs(arguments: argparse.Namespace) -> int:
         [
             str(run.run), run.key, run.experiment, run.spec.label or run.spec.kind,
             str(run.spec.job.seed), "diverged" if run.error else percent(run.accuracy),
-            str(run.spec.snapshots or ""), _moment(run.ended),
+            str(run.spec.snapshots or ""), _moment(run.ended), algorithm_of(run),
         ]
         for run in results.runs()
     ]  # fmt: skip
-    print(
-        aligned(
-            [["run", "key", "experiment", "what", "seed", "accuracy", "models", "ended"], *rows]
-        )
-    )
+    head = ["run", "key", "experiment", "what", "seed", "accuracy", "models", "ended", "algorithm"]
+    print(aligned([head, *rows]))
     for run, why in results.unreadable().items():
         print(f"run {run} is not shown: {why}", file=sys.stderr)
     return 0
@@ -69,6 +67,8 @@ def show(arguments: argparse.Namespace) -> int:
         outcome = results.outcome(run.key) if run.key else None  # early releases stored no key
         print(f"run {run.run} of {run.experiment}: {run.spec.label or run.spec.kind}")
         print(f"computed by {run.code or 'an earlier version'} in {run.seconds:.1f} s")
+        if run.algorithm:
+            print(f"algorithm: {algorithm_of(run)}")
         print(f"job: {run.spec.job.to_json()}")
         if run.spec.script is not None:
             print(f"script: {json.dumps(without_credentials(asdict(run.spec.script)))}")
@@ -123,6 +123,9 @@ def compare(arguments: argparse.Namespace) -> int:
     names = list(dict.fromkeys(name for of_run in settings for name in of_run))
     different = [name for name in names if len({str(of_run.get(name)) for of_run in settings}) > 1]
     rows = [[name, *(str(of_run.get(name, "")) for of_run in settings)] for name in different]
+    algorithms = [algorithm_of(run) for run in runs]
+    if len(set(algorithms)) > 1:
+        rows.append(["revision", *algorithms])
     rows.append(["accuracy", *(percent(run.accuracy) for run in runs)])
     rows.append(["seconds", *(f"{run.seconds:.1f}" for run in runs)])
     print(aligned([["", *(f"run {run.run}" for run in runs)], *rows]))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -23,9 +23,10 @@ from learner.experiments.landscape.measures import measure_clients
 from learner.experiments.report.curves import plot
 from learner.experiments.report.words import aligned, number, percent
 from learner.experiments.store.export import write_parquet
-from learner.experiments.store.identity import Keys
+from learner.experiments.store.identity import Keys, with_revision
 from learner.experiments.store.results import Results, StoredRun
 from learner.experiments.store.reuse import find_stored
+from learner.experiments.store.revisions import told_apart
 from learner.job.toml_files import read_text
 from learner.lab.experiment import Experiment, Line, Spec, load, run_spec, specs, table
 from learner.lab.queue import Engine, completed
@@ -106,11 +107,14 @@ def run_checked(checked: CheckedFile, options: Options) -> Summary:
     # Store the command and the file's text, so that a report can say how to repeat the experiment.
     results.describe(experiment.name, _command(checked.file, options), checked.text)
     keyed_outcomes = _run_all(experiment, todo, results, options)
-    done = [(spec, outcome) for spec, (_, outcome) in zip(todo, keyed_outcomes, strict=True)]
-    lines = table(done, best_of=experiment.best_of)
     # Measures and landscapes need the models, so they work on the runs as the store has them.
     stored = {run.key: run for run in results.runs()}
     runs = [stored[key] for key, _ in keyed_outcomes]
+    # The table has today's points. Runs can still differ in their algorithm, if a worker on another
+    # machine has another release, or if the user's class was edited meanwhile.
+    labelled = told_apart([replace(run, spec=spec) for run, spec in zip(runs, todo, strict=True)])
+    done = [(run.spec, outcome) for run, (_, outcome) in zip(labelled, keyed_outcomes, strict=True)]
+    lines = table(done, best_of=experiment.best_of)
     if experiment.measures:
         _measure_all(experiment, [run for run in runs if not run.error], results, options)
     _draw_all(experiment, runs, results, options)
@@ -165,7 +169,8 @@ def _run_all(
             on_round=(lambda number: bar.update()) if counts_rounds else None,
         )
         for task, outcome in ended:
-            index, key = missing[task]
+            index, key_of_settings = missing[task]
+            key = with_revision(key_of_settings, outcome.revision)
             results.add(experiment.name, todo[index], outcome, key)
             # `add` replaces a run with the same key. But an earlier release may have stored this
             # run under another key, so delete that one too.

@@ -21,6 +21,7 @@ from learner.experiments.landscape import drawing
 from learner.experiments.report.association import Association, associate
 from learner.experiments.report.words import number, percent
 from learner.experiments.store.results import Results, StoredRun
+from learner.experiments.store.revisions import algorithm_of, told_apart
 from learner.lab.experiment import Spec, table
 from learner.lab.run import Outcome
 
@@ -61,7 +62,7 @@ def write(path: Path, results: Results, experiments: Sequence[str], command: str
         runs = results.runs(name)
         if not runs:
             raise LearnerError("job", f"there is no experiment {name!r}; see: gossipd lab list")
-        elements += _experiment(results, name, runs)
+        elements += _experiment(results, name, told_apart(runs))
     elements.append(Div(text=f"<p>Written by <code>{html.escape(command)}</code></p>", width=WIDTH))
     path.write_text(
         file_html(column(*elements), INLINE, title=", ".join(experiments)), encoding="utf-8"
@@ -84,7 +85,7 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
     elements += _split(runs[0])
     if last:
         elements += _barriers(last)
-        elements += _associations([measures for _, measures in last])
+        elements += _associations(last)
         elements += _measures_by_round(by_round)
     for run in runs:
         for surface_name, (surface_id, about) in results.surfaces(run.run).items():
@@ -258,21 +259,25 @@ def _mean_text(values: list[float]) -> str:
     return number(statistics.fmean(values)) if values else "–"
 
 
-def _associations(measured: list[dict[str, list[float]]]) -> list[Any]:
+def _associations(measured: list[tuple[StoredRun, dict[str, list[float]]]]) -> list[Any]:
     """Return a table of the rank correlations between the PREDICTORS and the TARGETS, or []."""
     from bokeh.models.widgets import Div
 
     rows = [["a higher", "goes with", "rank correlation", "95 % interval", "runs", "that is"]]
     for target in TARGETS:
         for name in PREDICTORS:
-            association = associate(measured, name, target)
+            association = associate([measures for _, measures in measured], name, target)
             if association is not None:
                 rows.append(_association_row(association))
     if len(rows) == 1:
         return []
+    text = _html_table(rows)
+    algorithms = dict.fromkeys(algorithm_of(run) or run.spec.kind for run, _ in measured)
+    if len(algorithms) > 1:
+        text += f"<p>These are means over the runs of {html.escape(', '.join(algorithms))}.</p>"
     return [
         _heading("What predicts a client's accuracy and contribution?", 2),
-        Div(text=_html_table(rows)),
+        Div(text=text),
     ]
 
 

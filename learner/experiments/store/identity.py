@@ -1,4 +1,4 @@
-"""Computes the key of a run, from all its settings and from its data or its script.
+"""Computes the key of a run, from its settings, its data or script, and its algorithm's revision.
 
 Runs with equal keys give equal results, so no run has to be computed twice. The formula must not
 change, nor the fields of `Written`, because `reuse` checks the keys of earlier releases with them.
@@ -17,6 +17,7 @@ from torch import Tensor
 
 from learner.data import dataset as data
 from learner.data.disk.readers import Inputs
+from learner.job.algorithms import UNKNOWN_REVISION
 from learner.lab.experiment import Spec
 
 READ_SAMPLES = 256  # of data on disk, this many evenly spaced samples are hashed
@@ -73,6 +74,16 @@ class Keys:
                 digest.update(y.contiguous().numpy().tobytes())
             self._data[settings] = digest.hexdigest()
         return self._data[settings]
+
+
+def with_revision(key: str, revision: str) -> str:
+    """Return the key under which a run of this revision is stored. It differs between revisions,
+    so that one's results do not replace another's. The first revision keeps the plain `key`, as do
+    the runs of the releases that stored none.
+    """
+    if revision in ("1", UNKNOWN_REVISION):
+        return key
+    return hashlib.blake2b(f"{key} {revision}".encode(), digest_size=8).hexdigest()
 
 
 def _hashed_samples(x: Inputs) -> Tensor:

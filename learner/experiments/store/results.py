@@ -24,6 +24,8 @@ import safetensors.torch
 from gossipd.system.files import MAPPING_HOLDS_FILE, remove, whole_path
 from learner.errors import LearnerError
 from learner.experiments.store.identity import Written, code_version
+from learner.job.algorithms import UNKNOWN_REVISION
+from learner.job.defaults import NAME, PLAIN
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import AS_RELEASED, Job
 from learner.lab.conditions import Conditions
@@ -36,14 +38,15 @@ from learner.schema import SchemaError, parse
 
 # In `runs`, settings are stored as JSON. `kind` is gossip or a baseline, `point` has the values of
 # the varied settings, `conditions` the simulated faults, and `federation` the federated baseline's
-# settings. In `rounds`, `distance` is the consensus distance. In `peers`, `loss` is the training
-# loss. In `surfaces`, `about` is a JSON description of the plane.
+# settings. `algorithm` and `revision` say what has run, since a script's job may leave that open.
+# In `rounds`, `distance` is the consensus distance. In `peers`, `loss` is the training loss. In
+# `surfaces`, `about` is a JSON description of the plane.
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS runs (
     run INTEGER PRIMARY KEY, experiment TEXT, kind TEXT, point TEXT, seed INTEGER, job TEXT,
     conditions TEXT, federation TEXT, liars TEXT, ended REAL, seconds REAL, models_sent INTEGER,
     error TEXT, threads INTEGER, key TEXT, code TEXT, snapshots INTEGER, data_dir TEXT, scores TEXT,
-    script TEXT
+    script TEXT, algorithm TEXT, revision TEXT
 );
 CREATE TABLE IF NOT EXISTS rounds (run INTEGER, round INTEGER, peers INTEGER, distance REAL);
 CREATE TABLE IF NOT EXISTS peers (
@@ -64,7 +67,8 @@ CREATE TABLE IF NOT EXISTS points (
 LATER_COLUMNS = {
     "runs": {
         "threads": "INTEGER", "key": "TEXT", "code": "TEXT", "snapshots": "INTEGER",
-        "data_dir": "TEXT", "scores": "TEXT", "script": "TEXT",
+        "data_dir": "TEXT", "scores": "TEXT", "script": "TEXT", "algorithm": "TEXT",
+        "revision": "TEXT",
     },
     "measures": {"round": "INTEGER"},
 }  # fmt: skip
@@ -75,6 +79,8 @@ FILL_MISSING_MEASURE_ROUNDS = (
 )
 # The fields of an Outcome that are stored together, as JSON in the column `scores`.
 SCORES = ("metrics", "constant", "main", "warning", "bytes_sent")
+# Stands for the algorithm that gossipd chose for a script, which earlier releases did not store.
+DEFAULT_ALGORITHM = "the default algorithm"
 STAGES = ("start", "local", "mixed")
 Point = tuple[int, int]  # the indices (i, j) in a surface's grid
 
@@ -93,6 +99,8 @@ class StoredRun:
     accuracy: float | None  # the peers' mean in the last round; None if there is none
     code: str  # the versions of gossipd and torch that computed it; '' if unknown
     written: Written  # its settings exactly as they were stored, to compute its key again
+    algorithm: str  # the name of the algorithm that has run; '' for the federated baseline
+    revision: str  # of that algorithm; UNKNOWN_REVISION if none was stored
 
     @property
     def job(self) -> Job:
@@ -113,8 +121,9 @@ class Results:
             database.executescript(SCHEMA)
             for table, later in LATER_COLUMNS.items():
                 columns = [row[1] for row in database.execute(f"PRAGMA table_info({table})")]
-                for name in later.keys() - columns:
-                    database.execute(f"ALTER TABLE {table} ADD COLUMN {name} {later[name]}")
+                for name, kind in later.items():
+                    if name not in columns:
+                        database.execute(f"ALTER TABLE {table} ADD COLUMN {name} {kind}")
             with database:
                 database.execute(FILL_MISSING_MEASURE_ROUNDS)
 
@@ -127,6 +136,7 @@ class Results:
         with closing(self._open()) as database, database:
             if key:
                 self._delete(database, "SELECT run FROM runs WHERE key = ?", (key,))
+            has_algorithm = spec.kind != "federated"  # the server's rule is in `federation`
             values = {
                 "experiment": experiment,
                 "kind": spec.kind,
@@ -147,6 +157,8 @@ class Results:
                 "data_dir": spec.data_dir,
                 "scores": json.dumps({name: getattr(outcome, name) for name in SCORES}),
                 "script": None if spec.script is None else json.dumps(asdict(spec.script)),
+                "algorithm": outcome.job.algorithm.name if has_algorithm else None,
+                "revision": outcome.revision if has_algorithm else None,
             }
             run = _insert(database, "runs", values)
             for figures in outcome.rounds:
@@ -183,6 +195,7 @@ class Results:
                 job, row["kind"], seconds=row["seconds"], models_sent=row["models_sent"],
                 error=row["error"], threads=row["threads"], **json.loads(row["scores"] or "{}"),
             )  # fmt: skip
+            outcome.revision = row["revision"] or UNKNOWN_REVISION
             outcome.rounds = _figures(database, row["run"])
         return outcome
 
@@ -431,4 +444,16 @@ def _stored(row: sqlite3.Row) -> StoredRun:
     return StoredRun(
         row["run"], row["key"] or "", row["experiment"], spec, row["ended"], row["seconds"],
         row["error"], row["accuracy"], row["code"] or "", written,
+        row["algorithm"] or _algorithm_in(spec), row["revision"] or UNKNOWN_REVISION,
     )  # fmt: skip
+
+
+def _algorithm_in(spec: Spec) -> str:
+    """Return what a run's settings tell about its algorithm, for a run that has stored none."""
+    if spec.kind == "federated":
+        return ""
+    if spec.script is None:
+        return spec.job.algorithm.name
+    if spec.kind != "gossip":  # a script's baselines ignore the job's algorithm
+        return PLAIN
+    return DEFAULT_ALGORITHM if NAME in spec.script.open_keys else spec.job.algorithm.name

@@ -5,6 +5,7 @@ Rules kept here:
   its default there, so it does not make a stored run look different;
 - a stored run keeps its key. To check that its data are unchanged, the key is computed again from
   today's data and the settings as they were written then. The earliest releases stored no key;
+- a run counts only if today's revision of its algorithm has made it;
 - if a run is stored but has to be computed again, the reason is reported.
 """
 
@@ -15,9 +16,10 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 
-from learner.experiments.store.identity import Keys, Written
+from learner.algorithms.revisions import revision_of
+from learner.experiments.store.identity import Keys, Written, with_revision
 from learner.experiments.store.results import Results, StoredRun
-from learner.job.algorithms import GAINED
+from learner.job.algorithms import GAINED, UNKNOWN_REVISION, settled_revision
 from learner.job.data_sources import is_local
 from learner.job.references import is_code_reference
 from learner.lab.experiment import Spec
@@ -28,6 +30,8 @@ OTHER_SCRIPT = "the script has changed"
 UNKNOWN_DATA = "the release that stored them did not note their data"
 CORRECTED = "an earlier release simulated async peers and slow lines in another way"
 OTHER_HEAD = "an earlier release divided own models into head and body in another way"
+OTHER_REVISION = "their algorithm has changed"
+EARLIER_REVISION = "the release that stored them did not note the revision of their algorithm"
 
 
 def find_stored(
@@ -73,17 +77,23 @@ def _settings(spec: Spec, threads: int | None) -> str:
 
 def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
     """Return why a stored run with the settings of `spec` cannot be its result, or ''."""
-    if _was_corrected(run):
+    if was_corrected(run):
         return CORRECTED
     # `run.job` differs from `run.spec.job` if the storing release had another rule for choosing the
     # frozen layers. That matters only for a user's own model, which a code reference names.
     if run.job != run.spec.job and is_code_reference(spec.job.model.name):
         return OTHER_HEAD
+    if run.algorithm:
+        revision = settled_revision(run.algorithm, run.revision)
+        if revision == UNKNOWN_REVISION:
+            return EARLIER_REVISION
+        if revision != revision_of(run.algorithm):
+            return OTHER_REVISION
     if not run.key:  # without a key, nothing shows whether local files are still the same
         return UNKNOWN_DATA if is_local(spec.job.data.source) else ""
-    has_key = any(keys.of(spec, written) == run.key for written in _possible_key_settings(run))
-    if has_key:
-        return ""
+    for written in _possible_key_settings(run):
+        if with_revision(keys.of(spec, written), run.revision) == run.key:
+            return ""
     return OTHER_DATA if spec.script is None else OTHER_SCRIPT
 
 
@@ -98,7 +108,7 @@ def _possible_key_settings(run: StoredRun) -> Iterator[Written]:
         yield replace(written, job={**written.job, "training": training}, conditions=conditions)
 
 
-def _was_corrected(run: StoredRun) -> bool:
+def was_corrected(run: StoredRun) -> bool:
     """Whether a later correction of the simulation has changed this run's results."""
     job = run.spec.job
     conditions = run.spec.conditions

@@ -11,9 +11,10 @@ import torch
 
 from cli import gossipctl
 from daemon.control.errors import RpcError
-from daemon.job.state.run_table import TABLE
+from daemon.job.state.run_table import TABLE, revisions_key
 from gossipd.script.runs.finding import Location, RunRequest
 from gossipd.system.channels import wait_readable
+from learner.job.algorithms import REVISIONS
 from learner.job.reading import job_from_table
 from learner.protocol.messages import TellScript
 from tests.daemon.test_reader import ended, read  # noqa: F401 (a fixture)
@@ -147,6 +148,45 @@ async def test_a_run_that_goes_on_as_a_later_version_is_one_row(peers):
             "is_current": False,
             "settings": {"training.rounds": 6},
         }
+
+
+async def test_runs_of_different_revisions_of_an_algorithm_are_no_repeats(peers, monkeypatch):
+    monkeypatch.setitem(REVISIONS, "dpsgd", 1)
+    async with peers() as start:
+        a = await start("a")
+        await train(a, script_job(1, "fold0"))
+        a.job.local.run_table.put({revisions_key(a.job.run): ""})  # as an earlier release left it
+        await train(a, script_job(2, "fold0"))
+        keys = ("algorithm_revision", "settings", "repeat")
+        assert columns(await runs_of(a), *keys) == [("1", {}, 1), ("1", {}, 2)]
+
+        monkeypatch.setitem(REVISIONS, "dpsgd", 2)
+        await train(a, script_job(3, "fold0"))
+        runs = await runs_of(a)
+        assert columns(runs, *keys) == [
+            (revision, {"algorithm.revision": revision}, 1) for revision in ("unknown", "1", "2")
+        ]
+        assert runs[2]["changes"] == ['algorithm.revision: "2", and before "1".']
+
+
+async def test_a_run_that_goes_on_with_another_revision_says_so(peers, monkeypatch):
+    job = script_job(1, "fold0", rounds=6)
+    monkeypatch.setitem(REVISIONS, "dpsgd", 7)
+    async with peers() as start:
+        a = await start("a")
+        a.work_s = 1.0
+        script = script_of(a)
+        await a.job.submit(job)
+        await a.until(lambda: a.progress.position.round == 3)
+        await train(a, script_job(2, "other"))
+        script.ended()
+        monkeypatch.setitem(REVISIONS, "dpsgd", 8)
+        await train(a, job)
+        resumed, other = sorted(await runs_of(a), key=lambda run: run["row"])
+        assert (other["algorithm_revision"], other["warnings"]) == ("7", [])
+        assert resumed["warnings"] == [
+            "This run went on with another revision of its algorithm: 7, then 8."
+        ]
 
 
 @pytest.mark.parametrize("has_script", [False, True])
