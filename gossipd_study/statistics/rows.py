@@ -137,7 +137,7 @@ def read_rows(job: Job, path: str, own: OwnTable) -> Rows:
     table = opened(path, own, preparation=preparation)
     matched = fit(table, analysis.columns, own, is_strict=preparation >= WHOLE)
     if matched.problems:
-        raise does_not_fit(path, table, matched.problems, own)
+        raise does_not_fit(path, matched.problems, own, notes=table.notes)
 
     names = {analysis.time, settings.curves_by, settings.compare, analysis.follow_up} - {""}
     if settings.table_one:

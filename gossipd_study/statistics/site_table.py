@@ -37,7 +37,7 @@ class SiteTable:
         table = opened(path, own, preparation=job.data.preparation)
         fitted = fit(table.copy(), columns, own)
         if fitted.problems:
-            raise does_not_fit(path, table, fitted.problems, own)
+            raise does_not_fit(path, fitted.problems, own, notes=table.notes)
         headings = _used_headings(columns, list(table.columns), own)
         cells = as_meant(table.columns, own.for_table(table.columns))
         return cls(table, cells, fitted, own, headings, _patient_numbers(fitted, len(table)))

@@ -26,10 +26,9 @@ from gossipd.inputs.preparation import AS_STORED, BY_RECORD, NEWEST, UNNAMED
 from gossipd.messages import Message, Remedy
 from learner.data.disk.left_out import FORBIDDEN, LeftOut
 from learner.data.disk.listing import SYSTEM_FOLDERS, listed
-from learner.data.disk.nested_folders import MOVE, Nesting, find_nesting
+from learner.data.disk.nested_folders import Nesting, find_nesting
 from learner.data.disk.picture_groups import Groups, groups_of, telling
 from learner.data.messages import chained, suffixed
-from learner.data.tables.files.notation import named
 from learner.errors import LearnerError
 
 if TYPE_CHECKING:  # `gossipd data check` lists folders, and would wait seconds for torch
@@ -201,17 +200,17 @@ class ImageFiles:
 def not_readable(damaged: Sequence[tuple[Path, PictureDamaged]]) -> LearnerError:
     """Build the error that names damaged files. DICOM files are only counted, because the error
     goes into the log, and their paths often have the patient's id."""
-    with_names = [(file, Message.of(error)) for file, error in damaged if not _is_dicom(file)]
-    shown = with_names[:MAX_NAMED]
+    named = [(file, Message.of(error)) for file, error in damaged if not _is_dicom(file)]
+    shown = named[:MAX_NAMED]
     message = Message(
         ", ".join(f"{file} ({why})" for file, why in shown),
         page=", ".join(f"{file} ({why.for_page()})" for file, why in shown),
     )
-    if len(with_names) > MAX_NAMED:
-        message = suffixed(message, f" and {len(with_names) - MAX_NAMED} others")
-    if dicom_count := len(damaged) - len(with_names):
+    if len(named) > MAX_NAMED:
+        message = suffixed(message, f" and {len(named) - MAX_NAMED} others")
+    if dicom_count := len(damaged) - len(named):
         count = "1 DICOM file" if dicom_count == 1 else f"{dicom_count:,} DICOM files"
-        if with_names:
+        if named:
             count = f" and {count}"
         message = suffixed(
             message, f"{count} (gossipd data check FOLDER has the names)", page=count
@@ -398,8 +397,7 @@ def _labelled(
     if extra := folders.keys() - label_by_class.keys():
         nesting = content.nesting(confirmed=label_by_class)
         if nesting and not label_by_class.keys().isdisjoint(nesting.inner):
-            finding = f"{path}: the folders of the classes are inside {named(nesting.outer)}"
-            raise LearnerError("data", Message(finding, MOVE))
+            raise LearnerError("data", nesting.refusal().prefixed(f"{path}: "))
         raise LearnerError(
             "data",
             Message(

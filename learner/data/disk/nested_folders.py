@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from gossipd.messages import Message, Remedy
-from learner.data.tables.files.notation import named
 
 MIN_CLASSES = 2  # one inner folder, such as cat/images and dog/images, cannot be the classes
+MAX_NAMED = 5  # folders in a message
 MOVE = (
     "move the pictures into one folder for each class, or put these below two folders that are"
     " called train and test"
@@ -36,8 +36,8 @@ class Nesting:
     def question(self) -> Message:
         """Ask an owner who drafts a job which folders are the classes."""
         return Message(
-            f"the folders {named(self.outer)} are read as the classes, but hold the same folders:"
-            f" {named(self.inner)}",
+            f"the folders {_listed(self.outer)} are read as the classes, but hold the same folders:"
+            f" {_listed(self.inner)}",
             f"if those are the classes, {MOVE}",
             Remedy(
                 "if the outer folders are the classes, name them with gossipd init --classes",
@@ -50,9 +50,13 @@ class Nesting:
         """Word it for a job that lists no classes. A note goes into the log, so it does not name
         the inner folders, which may be patients."""
         return Message(
-            f"the folders {named(self.outer)} are read as the classes, but hold the same folders",
+            f"the folders {_listed(self.outer)} are read as the classes, but hold the same folders",
             f"if those are the classes, {MOVE}",
         )
+
+    def refusal(self) -> Message:
+        """Word it for an owner whose inner folders are the job's classes."""
+        return Message(f"the folders of the classes are inside {_listed(self.outer)}", MOVE)
 
 
 def find_nesting(
@@ -98,3 +102,8 @@ def _inner_folders(files: Iterable[Path], depth: int) -> set[str]:
 def _key(name: str) -> str:
     """Normalize a name, so that 'Leaf spot' is 'leaf_spot'."""
     return "".join(filter(str.isalnum, name.casefold())) or name
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+    return ", ".join(names[:MAX_NAMED]) + more

@@ -28,7 +28,7 @@ def answer(question: ColumnFigures) -> dict[str, Any]:
     table = opened(path, own, preparation=data.preparation)
     fitted = fit(table, columns.read(data.columns), own)
     if fitted.problems:
-        raise does_not_fit(path, table, fitted.problems, own)
+        raise does_not_fit(path, fitted.problems, own, notes=table.notes)
     return own_scales(fitted, least=question.least)
 
 

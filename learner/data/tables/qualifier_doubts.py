@@ -186,6 +186,7 @@ def _unit_doubts(
     cells: Mapping[str, Cells], used: Mapping[str, Column], own: OwnTable
 ) -> Iterator[QualifierDoubt]:
     headings = Headings(cells)
+    factors = by_column(own.factors, used, own)
     for heading, measurements, units in unit_columns(cells):
         qualified = tuple(
             name for name in measurements if name in used and used[name].kind == "number"
@@ -198,7 +199,7 @@ def _unit_doubts(
         # frequent unit is wanted instead if neither states one, if the units are numeric codes, or
         # if the owner converts the whole column with a factor.
         expected = max((unit for unit in units if unit != NO_UNIT), key=units.__getitem__)
-        if qualified and number(expected) is None and not by_column(own.factors, qualified, own):
+        if qualified and number(expected) is None and factors.keys().isdisjoint(qualified):
             expected = unit_in(qualified[0]) or used[qualified[0]].unit or expected
         for unit, rows in units.items():
             if _unit_key(unit) != _unit_key(expected) and (qualified or unit != NO_UNIT):

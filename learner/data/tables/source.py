@@ -69,7 +69,7 @@ def by_columns(
     is_strict = data is not None and data.preparation >= WHOLE
     fitted = fit(table, wanted, own, is_strict=is_strict)
     if fitted.problems:
-        raise does_not_fit(source, table, fitted.problems, own)
+        raise does_not_fit(source, fitted.problems, own, notes=table.notes)
     # `of_cells` gives the base's features of a text or a picture. It encodes texts on demand.
     # Pictures are encoded now, and then looked up by their paths.
     of_cells: CellEncoding | None = encoding
@@ -91,10 +91,12 @@ def by_columns(
 
 
 def does_not_fit(
-    source: str, table: Table, problems: Sequence[Problem], own: OwnTable
+    source: str, problems: Sequence[Problem], own: OwnTable, *, notes: Sequence[str]
 ) -> LearnerError:
-    """Build the error for a table's problems. A second header may cause them, so it is first."""
-    messages = [note.message for note in second_headers_in(table.notes)]
+    """Build the error for a table's problems. A second header among the table's `notes` may be
+    their cause, so it is named first.
+    """
+    messages = [note.message for note in second_headers_in(notes)]
     messages += [problem.with_column() for problem in problems[:SHOWN_PROBLEMS]]
     if len(problems) > SHOWN_PROBLEMS:
         messages.append(Message(f"and {len(problems) - SHOWN_PROBLEMS} more"))

@@ -146,5 +146,5 @@ def test_a_factor_is_checked_by_the_numbers_that_it_gives(fitted):
 
 def test_an_owner_reads_that_new_settings_need_a_new_start(fitted):
     found = fitted(HEAD + ROWS.replace("transfer", "verlegt"))
-    error = does_not_fit("a.csv", found.problems, OwnTable(file="/etc/own.toml"))
+    error = does_not_fit("a.csv", found.problems, OwnTable(file="/etc/own.toml"), notes=())
     assert "in /etc/own.toml, which you may have to create with its folder; then" in str(error)
