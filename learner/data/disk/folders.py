@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import unicodedata
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING
@@ -26,6 +26,7 @@ from gossipd.inputs.preparation import AS_STORED, BY_RECORD, NEWEST, UNNAMED
 from gossipd.messages import Message, Remedy
 from learner.data.disk.left_out import FORBIDDEN, LeftOut
 from learner.data.disk.listing import SYSTEM_FOLDERS, listed
+from learner.data.disk.nested_folders import Nesting, find_nesting
 from learner.data.disk.picture_groups import Groups, groups_of, telling
 from learner.data.messages import chained, suffixed
 from learner.errors import LearnerError
@@ -101,6 +102,10 @@ class Contents:
     @property
     def paths(self) -> list[Path]:
         return [file for *_, files in self for file in files]
+
+    def nesting(self, confirmed: Collection[str] = ()) -> Nesting | None:
+        """Find class folders that hold the same folders, apart from the `confirmed` classes."""
+        return find_nesting(self.split_folders, self.images, confirmed)
 
     def refusal(self, message: Message | str) -> LearnerError:
         """The error for missing images, with the reasons for the files that are not used."""
@@ -257,6 +262,8 @@ def read(
     load_images = _images if decode else ImageFiles
     x, *x_test = (load_images(files.paths, look) for files, _ in labelled)
     notes = content.left_out.notes()
+    if not names and (nesting := content.nesting()):
+        notes.append(nesting.note())
     if has_converted_colours and version < BY_RECORD:
         notes.append(AS_STORED_COLOURS)
     return Folder(
@@ -388,6 +395,9 @@ def _labelled(
     folders = content.images[index]
     label_by_class = {_class_name(name, preparation): label for label, name in enumerate(names)}
     if extra := folders.keys() - label_by_class.keys():
+        nesting = content.nesting(confirmed=label_by_class)
+        if nesting and not label_by_class.keys().isdisjoint(nesting.inner):
+            raise LearnerError("data", nesting.refusal().prefixed(f"{path}: "))
         raise LearnerError(
             "data",
             Message(
