@@ -16,6 +16,7 @@ from gossipd.bases.pin import Base, BaseError
 from gossipd.bases.storage import BASES, NotFound, find
 from gossipd.client import data_dir_of
 from gossipd.messages import ASK_OPERATOR, Message
+from gossipd.system.output import write_or_drop
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,4 +75,4 @@ class Search:
 
 
 def _tell(text: str) -> None:
-    print(f"gossipd: {text}", file=sys.stderr, flush=True)
+    write_or_drop(sys.stderr, f"gossipd: {text}\n")

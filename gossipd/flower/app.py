@@ -208,7 +208,7 @@ class _ServedClient:
             with self._as_server():
                 metrics = self._strategy.evaluate(arrays, round)
         except Exception:
-            traceback.print_exc()
+            say(traceback.format_exc().rstrip())
             say("the ServerApp's evaluation has failed (see above); training goes on without it")
             self._evaluates_at_server = False
             return

@@ -7,6 +7,7 @@ import sys
 import time
 
 from gossipd.printable import printable_lines
+from gossipd.system.output import write_or_drop
 
 # The pause between two polls grows from FIRST_POLL_S to MAX_POLL_S. It begins short, because most
 # waits are between two runs, and end within a moment.
@@ -28,9 +29,10 @@ def is_first_process() -> bool:
 
 
 def say(text: str) -> None:
-    """Print a line for the script's owner to standard error, in the first process only."""
+    """Print a line for the script's owner to standard error, in the first process only. A line that
+    cannot be written is dropped, so that it never ends the script."""
     if is_first_process():
-        print(f"gossipd: {text}", file=sys.stderr, flush=True)
+        write_or_drop(sys.stderr, f"gossipd: {text}\n")
 
 
 class Waiting:

@@ -147,6 +147,11 @@ def _warn_of_unsynced(folder: Path) -> None:
         )
 
 
+def is_disk_full(error: OSError) -> bool:
+    """Whether an error means that the disk, or this user's share of it, has no room."""
+    return error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
 def replace(source: Path, target: Path) -> None:
     """Rename a file or folder. A file at `target` is replaced; a folder must not be there."""
     if sys.platform == "win32" and target.is_dir():  # Windows would say "access denied"

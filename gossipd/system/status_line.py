@@ -21,6 +21,8 @@ import unicodedata
 from collections.abc import Iterator
 from typing import TextIO
 
+from gossipd.system.output import write_or_drop
+
 SAVE_CURSOR = "\x1b7"
 RESTORE_CURSOR = "\x1b8"
 ERASE_ROW = "\x1b[K"
@@ -108,9 +110,7 @@ class StatusLine:
         return None
 
     def _write(self, text: str) -> None:
-        with contextlib.suppress(OSError):  # after SIGHUP, the terminal is gone
-            self._stream.write(text)
-            self._stream.flush()
+        write_or_drop(self._stream, text)  # the disk may be full, or the terminal gone
 
 
 @contextlib.contextmanager

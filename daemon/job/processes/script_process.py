@@ -13,9 +13,11 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import subprocess
 from collections.abc import Callable
+from typing import BinaryIO
 
 import trio
 
@@ -27,8 +29,10 @@ from daemon.job.state.local_peer import LocalPeer
 from gossipd.cores import script_thread_variables
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from gossipd.system import shell
-from gossipd.system.files import replace
+from gossipd.system.files import is_disk_full, replace
 from gossipd.system.processes import Kind, ProcessTree, open_log, popen_arguments
+
+log = logging.getLogger("gossipd.train")
 
 # The delay before a restart doubles up to the maximum. It is reset after a script has run for
 # STABLE_S.
@@ -161,7 +165,8 @@ class ScriptProcess:
         try:
             process, tree = await self._start()
         except (OSError, ValueError) as error:
-            self._log.write_text(f"{self._config.learner.script}: {error}\n", encoding="utf-8")
+            with contextlib.suppress(OSError):  # the disk is full; the status has the exit code
+                self._log.write_text(f"{self._config.learner.script}: {error}\n", encoding="utf-8")
             return COMMAND_NOT_FOUND, None
         self._ended = trio.Event()
         try:
@@ -177,21 +182,15 @@ class ScriptProcess:
         return code, attempt_at_last_turn
 
     async def _start(self) -> tuple[trio.Process, ProcessTree]:
-        """Start the script in a process tree of its own, with its output in a new log file.
-
-        The previous log is kept next to it, because it may have the traceback of a crash.
-        """
+        """Start the script in a process tree of its own, with its output in a new log file."""
         config = self._config
-        with contextlib.suppress(OSError):  # there is no previous log yet
-            replace(self._log, self._log.with_name(f"{self._log.name}.1"))
-        self._log.write_bytes(b"")
-        with open_log(self._log) as log:
+        with self._new_log() as output:
             command, options = popen_arguments(
                 shell.split(config.learner.script),
                 Kind.TREE,
                 stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
+                stdout=output,
+                stderr=output,
                 env={**os.environ, **self._environment()},
             )
             process = await trio.lowlevel.open_process(command, **options)
@@ -202,6 +201,21 @@ class ScriptProcess:
             raise
         self._local.report("script.started", {"pid": process.pid, "log": str(self._log)})
         return process, tree
+
+    def _new_log(self) -> BinaryIO:
+        """Open an empty log. The previous one is kept next to it, because it may have the traceback
+        of a crash. If the disk has no room for a new file, the script's output is dropped.
+        """
+        with contextlib.suppress(OSError):  # there is no previous log yet
+            replace(self._log, self._log.with_name(f"{self._log.name}.1"))
+        try:
+            self._log.write_bytes(b"")
+        except OSError as error:
+            if not is_disk_full(error):
+                raise
+            log.warning("the disk is full, so the script runs without %s", self._log)
+            return open(os.devnull, "wb")
+        return open_log(self._log)
 
     def _environment(self) -> dict[str, str]:
         part = self._local.progress.part
