@@ -3,13 +3,18 @@
 A path alone would not do, because the daemon may see other files: it may run as a service, in a
 container, or on another machine. Only daemons before 0.2.0, which cannot transfer files, are still
 given a path. `daemon.control.transfers` is the other end.
+
+For a download, the daemon needs room for a copy in its data directory. If that disk is full, a
+daemon on this machine is asked to write an export directly into a new folder at its destination.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import shutil
 import stat
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -42,6 +47,10 @@ OLDER = (
     "the running daemon is older than this gossipctl and uses the files that it sees itself, which"
     " are others in a service, a container or over TCP; restart it with the installed version"
 )
+NOT_DIRECTLY = (
+    "The daemon cannot write to {folder} itself, which is usual for a service or a container. Free"
+    " some space (gossipctl model list, model delete), or export the model at a partner"
+)
 
 
 def export_model(target: Target, path: Path, **params: Any) -> ExportedModel:
@@ -51,11 +60,54 @@ def export_model(target: Target, path: Path, **params: Any) -> ExportedModel:
     path = path.absolute()
     if not _can_transfer(target):
         return _export_by_path(target, path, params)
+    with write_errors(path):
+        try:
+            size = _download(target, path, params)
+        except ControlError as error:
+            if target.url or not _lacks_room(error):
+                raise
+            size = _export_directly(target, path, params, error)
+    return {"path": str(path), "size_bytes": size}
+
+
+def _download(target: Target, path: Path, params: dict[str, Any]) -> int:
+    """Returns the file's size. Raises ControlError, OSError."""
     size = 0
-    with write_errors(path), written(path) as file, _get(target, "/model", params) as body:
+    with written(path) as file, _get(target, "/model", params) as body:
         while piece := body.read(PIECE_BYTES):
             size += file.write(piece)
-    return {"path": str(path), "size_bytes": size}
+    return size
+
+
+def _export_directly(target: Target, path: Path, params: dict[str, Any], full: ControlError) -> int:
+    """Let the daemon write a model beside `path`, and copy it there. `full` is the error of the
+    download. Returns the file's size. Raises ControlError, OSError.
+    """
+    # A daemon that sees other files does not have this new folder, and so writes nothing.
+    with tempfile.TemporaryDirectory(prefix=".gossipctl-", dir=path.parent) as folder:
+        exported = Path(folder, "model.safetensors")
+        with _explaining_unseen(path.parent, full):
+            call(target, "model.export", {"path": str(exported), **params})
+        with exported.open("rb") as source, written(path) as file:
+            shutil.copyfileobj(source, file, PIECE_BYTES)
+        return exported.stat().st_size
+
+
+def _lacks_room(error: ControlError) -> bool:
+    data = error.data if isinstance(error.data, dict) else {}
+    return data.get("kind") == "disk_full" or data.get("cause") == "disk"
+
+
+@contextmanager
+def _explaining_unseen(folder: Path, full: ControlError) -> Iterator[None]:
+    """If the daemon cannot use a new folder in `folder`, raise the error `full` with advice."""
+    try:
+        yield
+    except ControlError as error:
+        if not isinstance(error.data, dict) or error.data.get("kind") != "bad_path":
+            raise
+        advice = NOT_DIRECTLY.format(folder=folder)
+        raise ControlError(full.exit_code, f"{full}\n{advice}", full.data) from None
 
 
 def import_model(target: Target, path: Path) -> ImportedModel:
@@ -116,7 +168,14 @@ def fetch_folder(target: Target, folder: Path, **params: Any) -> None:
         call(target, "train.status")  # raises if the real cause is an unknown job
         message = "the running daemon is too old to export a folder; upgrade it, or name a file"
         raise ControlError(REFUSED, message)
-    _unpack(target, "/folder", params, folder)
+    try:
+        _unpack(target, "/folder", params, folder)
+    except ControlError as error:
+        if target.url or not _lacks_room(error):
+            raise
+        with _explaining_unseen(folder.parent, error):
+            result = call(target, "model.export_folder", {"folder": str(folder), **params})
+        (folder / RESULT).write_text(json.dumps(result), encoding="utf-8")
 
 
 def _unpack(target: Target, path: str, params: dict[str, Any], folder: Path) -> None:

@@ -8,7 +8,8 @@ Rules kept here:
 - a call that changes something is recorded before it runs. If the call fails, a second entry says
   so;
 - a call that cannot be recorded is refused, unless it stops something or frees disk space
-  (`Audit.is_always_possible`);
+  (`Audit.is_always_possible`). On a full disk, an export's entry waits in memory instead, and is
+  written before the next entry;
 - a read-only call is recorded after it has run, because only its reply shows whether it has
   results. The entry is written before that reply is sent. If that entry cannot be written, the
   caller still gets the results, and the daemon's log says so;
@@ -22,13 +23,13 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
-import errno
 import functools
 import logging
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
@@ -39,6 +40,7 @@ from daemon.config.settings import Config
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Audit, Method
 from daemon.storage import audit
+from gossipd.system.files import is_disk_full
 from overlay.enrolment.tickets import is_ticket
 
 log = logging.getLogger("gossipd.control")
@@ -62,6 +64,10 @@ REPEATS_S = 3600.0
 # would flood the daemon's log with errors.
 RETRY_S = 60.0
 NO_ENTRY = 0  # in place of an entry's number: nothing was written
+MAX_WAITING = 100  # entries that wait for room on the disk. Overflow rule: the call is refused
+
+# The arguments of `audit.append`: the caller, the action, the job and the details.
+NewEntry = tuple[str, str, str, Mapping[str, Any]]
 
 
 @dataclass(slots=True)
@@ -76,6 +82,8 @@ class Auditor:
     _last: dict[tuple[str, str], tuple[object, float]] = field(default_factory=dict)
     # By (caller, action, job): the time until which further reading needs no new entry.
     _read_until: dict[tuple[str, str, str], float] = field(default_factory=dict)
+    # The entries that wait for room on the disk, oldest first.
+    _waiting: list[NewEntry] = field(default_factory=list)
 
     def around(self, method: Method, job: str) -> Method:
         """Wrap a method, so that its calls are recorded. `job` is 'NAME RUN' of the job that the
@@ -116,7 +124,9 @@ class Auditor:
         shares_last_entry = rule.is_repeated and last_call == (job, details) and is_recent
         if not shares_last_entry:
             is_needed = self.is_strict and not rule.is_always_possible
-            entry_number = await self._append(action, job, details, is_needed=is_needed)
+            entry_number = await self._append(
+                action, job, details, is_needed=is_needed, may_wait=rule.is_possible_on_full_disk
+            )
             self._last[who, action] = (job, details), now
         try:
             yield
@@ -144,28 +154,44 @@ class Auditor:
                 self._read_until[reading] = now + REPEATS_S
 
     async def _append(
-        self, action: str, job: str, details: Mapping[str, Any], *, is_needed: bool
+        self,
+        action: str,
+        job: str,
+        details: Mapping[str, Any],
+        *,
+        is_needed: bool,
+        may_wait: bool = False,
     ) -> int:
         """Write an entry, and return its number. If that fails, raise RpcError if the entry
-        `is_needed`, and otherwise return NO_ENTRY.
+        `is_needed`, and otherwise return NO_ENTRY. With `may_wait`, a full disk is no failure.
         """
         entry = WHO.get(), action, job, details
         try:
-            return await trio.to_thread.run_sync(
-                audit.append, self.data_dir, *entry, limiter=_writer()
-            )
+            return await trio.to_thread.run_sync(self._write, entry, limiter=_writer())
         except OSError as error:
             reason = f"the audit log cannot be written ({error.strerror or error})"
+            is_full = is_disk_full(error)
             if not is_needed:
                 log.error("%s, so it lacks: %s", reason, entry)
                 return NO_ENTRY
-            is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+            if is_full and may_wait and len(self._waiting) < MAX_WAITING:
+                log.warning("%s, so this entry waits: %s", reason, entry)
+                called_at = datetime.now(UTC).isoformat(timespec="seconds")
+                self._waiting.append((WHO.get(), action, job, {**details, "called_at": called_at}))
+                return NO_ENTRY
             remedy = "free some space" if is_full else f"check {self.data_dir / audit.FILE}"
             raise RpcError(
                 Code.STORE_FAILED,
                 f"{reason}, so nothing was done; {remedy}",
                 kind="disk_full" if is_full else "store_failed",
             ) from None
+
+    def _write(self, entry: NewEntry) -> int:
+        """Write the waiting entries, and then this one. Returns its number. Raises OSError."""
+        while self._waiting:
+            audit.append(self.data_dir, *self._waiting[0])
+            del self._waiting[0]
+        return audit.append(self.data_dir, *entry)
 
 
 _WRITER = trio.lowlevel.RunVar[trio.CapacityLimiter]("audit log")

@@ -49,6 +49,9 @@ class Audit:
     # Whether the call goes on even if its entry cannot be written. That is for methods that stop
     # something or free disk space.
     is_always_possible: bool = False
+    # Whether the call goes on while the disk is full, and gets its entry when there is room. That
+    # is for exports: the learner's memory may then have the only copy of a model.
+    is_possible_on_full_disk: bool = False
     # Whether clients repeat the call while they wait, train or type. Equal calls then share an
     # entry.
     is_repeated: bool = False

@@ -35,7 +35,7 @@ from daemon.control.bodies import Upload, content_length, send_parts
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Method, answer
 from daemon.control.responses import Receive, Send, reply
-from gossipd.system.files import remove_tree
+from gossipd.system.files import is_disk_full, remove_tree
 from gossipd.system.private import make_private_folder
 
 ARCHIVES = {"/models": "model.gather", "/folder": "model.export_folder"}
@@ -222,7 +222,7 @@ def disk_errors() -> Iterator[None]:
         yield
     except OSError as error:
         message = f"the daemon cannot store a temporary copy: {error.strerror or error}"
-        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        is_full = is_disk_full(error)
         if is_full:
             message += "; free some space (gossipctl model list, model delete)"
         failure = RpcError(

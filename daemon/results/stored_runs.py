@@ -10,7 +10,9 @@ that the owner has submitted (`board.own_run`) is trusted.
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Container
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -100,9 +102,12 @@ class StoredRuns:
     async def export(self, saved: SavedRun, target: Path) -> ExportedModel:
         """Write a run's model as safetensors. Raises RpcError, OSError."""
         _require_checkpoint(saved)
-        # A sandboxed process cannot write to `target`, so `file` may be a temporary one.
-        async with written_for(target, saved.folder, self._job_of(saved)) as file:
-            written = await self._evaluate_or_export(saved, export=str(file))
+        job = self._job_of(saved)
+        # A sandboxed process must not write to the folder of `target`. It gets a new one there,
+        # which has room even if the data directory's disk is full.
+        with tempfile.TemporaryDirectory(prefix=".gossipd-", dir=target.parent) as folder:
+            async with written_for(target, Path(folder), job) as file:
+                written = await self._evaluate_or_export(saved, export=str(file))
         return {"path": str(target), "size_bytes": written["size_bytes"]}
 
     async def as_folder(self, run: str, file: Path, folder: Path) -> list[str]:
@@ -187,6 +192,8 @@ class StoredRuns:
             bases=str(config.bases_dir),
         )
         sandbox = reach_of(config, job, saved.folder)  # None if the process runs unconfined
+        if sandbox is not None and export:
+            sandbox = replace(sandbox, write=(*sandbox.write, str(Path(export).parent)))
         return await self._ask_child(question, sandbox)
 
     async def _ask_child(self, question: Question[Answer], reach: Reach | None) -> Answer:

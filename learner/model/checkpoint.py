@@ -122,6 +122,13 @@ def export(path: Path, model: nn.Module, description: Mapping[str, Any] | None =
     return export_tensors(path, own_state(model), description)
 
 
+def exported_bytes(model: nn.Module, description: Mapping[str, Any]) -> bytes:
+    """Return the file that `export` would write. That takes memory for a copy of the model."""
+    tensors = {name: value for name, value in own_state(model).items() if isinstance(value, Tensor)}
+    metadata = {"format": "pt", METADATA: json.dumps(description)}
+    return safetensors.torch.save(_without_overlaps(tensors), metadata)
+
+
 def sha256(model: nn.Module) -> str:
     """The hash of the tensors that `export` writes (`learner.metadata.model_hash`)."""
 

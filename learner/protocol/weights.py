@@ -55,7 +55,9 @@ class SnapshotTaken:
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """Write the current model to `path`, as a safetensors file. Answered by Exported."""
+    """Write the current model to `path`, as a safetensors file. Answered by Exported. If `path` is
+    '', the file's bytes are the reply's payload instead.
+    """
 
     path: str
     # '' labels the file as the run's last model. For its best model, this says whether the records

@@ -495,6 +495,9 @@ class Session:
         return messages.Attacked(**figures), NO_PAYLOAD
 
     def export(self, command: messages.Export, payload: Received) -> Answer:
+        if not command.path:
+            data = self._files.export_to_memory(command.chosen_on)
+            return messages.Exported("", len(data)), memoryview(data)
         return self._files.export(command.path, command.chosen_on), NO_PAYLOAD
 
     def hash_model(self, command: messages.HashModel, payload: Received) -> Answer:

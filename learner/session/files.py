@@ -69,10 +69,19 @@ class ModelFiles:
         last model. For its best model, it says which records chose it.
         """
         model = self._model
-        evaluation = model.evaluation if model.job.trains_script else model.evaluate_if_changed()
+        evaluation = self._evaluation_for_export()
         metadata = self._metadata(evaluation, chosen_on)
         size = checkpoint.export(Path(path), model.trainer.module(), metadata)
         return messages.Exported(path, size, model.figures(evaluation, chosen_on))
+
+    def export_to_memory(self, chosen_on: str = "") -> bytes:
+        """Return the bytes of the file that `export` would write."""
+        metadata = self._metadata(self._evaluation_for_export(), chosen_on)
+        return checkpoint.exported_bytes(self._model.trainer.module(), metadata)
+
+    def _evaluation_for_export(self) -> Evaluation | None:
+        model = self._model
+        return model.evaluation if model.job.trains_script else model.evaluate_if_changed()
 
     def import_model(self, path: str) -> messages.Imported:
         """Replace the model by that of an exported file or a checkpoint."""

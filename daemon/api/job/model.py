@@ -45,7 +45,7 @@ from gossipd.api.models import (
 )
 from gossipd.api.parameters import RunName, WantsBest, WantsLastComplete
 from gossipd.messages import Message, Remedy
-from gossipd.system.files import remove
+from gossipd.system.files import is_disk_full, remove
 from learner.metadata.checkpoint_metadata import RECORDS, SPLIT
 from learner.metadata.model_figures import BEST, LAST, about_export
 from learner.protocol.messages import (
@@ -94,7 +94,7 @@ async def evaluate(job: LocalJob, /, run: RunName = "") -> ModelEvaluation:
 @method(
     "model.export",
     errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
-    audit=Audit(shows=("path", "best", "run", "last_complete")),
+    audit=Audit(shows=("path", "best", "run", "last_complete"), is_possible_on_full_disk=True),
     without_daemon=WithoutDaemon.EXPORTS,
 )
 async def export(
@@ -140,7 +140,7 @@ async def export(
 @method(
     "model.export_folder",
     errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
-    audit=Audit(shows=("folder", "best", "run", "last_complete")),
+    audit=Audit(shows=("folder", "best", "run", "last_complete"), is_possible_on_full_disk=True),
     without_daemon=WithoutDaemon.EXPORTS,
 )
 async def export_folder(
@@ -414,7 +414,8 @@ def _file_errors() -> Iterator[None]:
         yield
     except OSError as error:
         message = f"the model's file cannot be copied: {error.strerror or error}"
-        raise RpcError(Code.STORE_FAILED, message) from None
+        kind = "disk_full" if is_disk_full(error) else "store_failed"
+        raise RpcError(Code.STORE_FAILED, message, kind=kind) from None
 
 
 async def _write(path: Path, data: Any) -> None:

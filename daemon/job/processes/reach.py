@@ -63,7 +63,7 @@ def reach_to_read(config: Config, job: Job) -> Reach:
 async def written_for(target: Path, folder: Path, job: Job) -> AsyncIterator[Path]:
     """Yield the path to which a learner should write the file `target`.
 
-    A sandboxed learner can write only into the run's `folder`. It then gets a path in that folder,
+    A sandboxed learner can write only into `folder`. It then gets a path in that folder,
     and the file is moved to `target` after the block. Raises OSError.
     """
     if not job.brings_code:

@@ -51,6 +51,7 @@ from daemon.job.training.configuration import Start
 from daemon.job.training.defaults import Choice, choice_of, has_plan
 from daemon.job.training.failed_epsilon import mark_if_new
 from daemon.job.training.loop import Loop
+from gossipd.system.files import is_disk_full, write_whole
 from learner.job.algorithms import SCAFFOLD
 from learner.job.sizes import about
 from learner.protocol.channel import Buffer
@@ -262,9 +263,17 @@ class Run:
 
     async def export_model(self, target: Path) -> Exported:
         """Write the model as safetensors. Raises LearnerFailed, LearnerDied, OSError."""
-        # A sandboxed learner cannot write to `target`, so it may get a temporary `file`.
-        async with written_for(target, self._folder, self._job) as file:
-            reply, _ = await self.ask(Export(str(file)), Exported)
+        try:
+            # A sandboxed learner cannot write to `target`, so it may get a temporary `file`.
+            async with written_for(target, self._folder, self._job) as file:
+                reply, _ = await self.ask(Export(str(file)), Exported)
+        except (LearnerFailed, OSError) as error:
+            lacks_room = is_disk_full(error) if isinstance(error, OSError) else error.kind == "disk"
+            if not (lacks_room and self._job.brings_code):
+                raise
+            # That file was in the data directory, and `target` may be on another disk.
+            reply, data = await self.ask(Export(""), Exported)
+            await trio.to_thread.run_sync(write_whole, target, data)
         return replace(reply, path=str(target))
 
     async def import_model(self, path: str, name: str = "") -> Imported:

@@ -1,5 +1,6 @@
 """The audit log: what gets an entry, and what its check notices."""
 
+import errno
 import json
 import os
 import signal
@@ -181,3 +182,27 @@ def test_a_daemon_writes_its_entries_in_order_and_never_in_the_event_loop(
         *("signal", "settings", "signal"),
     ]
     assert threading.current_thread() not in writers
+
+
+async def test_on_a_full_disk_few_exports_go_on_and_their_entries_wait(tmp_path, monkeypatch):
+    auditor = Auditor(tmp_path)
+
+    async def call(name):
+        async with auditor.recorded(name, "", {}, methods.declared()[name].audit):
+            pass
+
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as full:
+        full.setattr(audit, "append", fail)
+        full.setattr("daemon.control.auditing.MAX_WAITING", 2)
+        with pytest.raises(RpcError, match="nothing was done"):
+            await call("model.import")
+        await call("model.export")
+        await call("model.export_folder")
+        with pytest.raises(RpcError, match="nothing was done"):
+            await call("model.export")
+    await call("node.stop")
+    actions = [entry["action"] for entry in audit.read(tmp_path)[0]]
+    assert actions == ["model.export", "model.export_folder", "node.stop"]

@@ -1,0 +1,73 @@
+"""Exports to another disk, while that of the data directory is full."""
+
+import contextlib
+import subprocess
+
+import pytest
+import safetensors.numpy
+
+from cli.local.daemons import is_finished, local_peer
+from daemon.storage import audit
+from tests.system.test_model_files import CODE, UNSHARE, gossipctl
+from tests.system.test_training import fill
+from tests.system.waiting import wait_until
+
+JOB = 'model.name = "{}"\ntraining = {{rounds = 3, min_peers = 1}}\n'
+
+
+@pytest.fixture
+def root(tmp_path_factory):
+    """A folder whose subfolder `a` is a small disk."""
+    root = tmp_path_factory.mktemp("full")
+    (root / "a").mkdir()
+    (root / "other").mkdir()
+    (root / "net.py").write_text(CODE)
+    command = ["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", root / "a"]
+    if (mounted := subprocess.run(command, capture_output=True, text=True)).returncode:
+        pytest.skip(f"no tmpfs can be mounted here: {mounted.stderr.strip()}")
+    yield root
+    subprocess.run(["umount", root / "a"], check=True)
+
+
+@contextlib.contextmanager
+def trained_on_full_disk(root, model, **options):
+    (root / "job.toml").write_text(JOB.format(model))
+    with local_peer("a", root / "a", ["--job", str(root / "job.toml")], **options) as peer:
+        wait_until(lambda: is_finished(peer.call("train.status")), 300, "the end of training")
+        assert gossipctl(peer, "model", "export", root / "before").returncode == 0
+        fill(root / "a/filler")
+        with contextlib.suppress(OSError):  # use up the last block of the audit log too
+            for _ in range(100):
+                audit.append(peer.data_dir, "test", "x", "", {})
+        yield peer
+
+
+def weights(file):
+    return {name: array.tolist() for name, array in safetensors.numpy.load_file(file).items()}
+
+
+@pytest.mark.parametrize("model", ["linear", "net.py:build"])
+def test_a_model_is_exported_with_and_without_a_daemon_and_recorded_later(root, model):
+    with trained_on_full_disk(root, model) as peer:
+        done = gossipctl(peer, "model", "export", root / "other/running")
+        assert done.returncode == 0, done.stderr
+        assert gossipctl(peer, "verify", root / "other/running").returncode == 0
+        (root / "a/filler").unlink()
+        peer.call("model.export", path=str(root / "after"))
+        entries, problems = audit.read(peer.data_dir)
+        waited = [entry["action"] for entry in entries if "called_at" in entry["details"]]
+        assert (set(waited), problems) == ({"model.export"}, [])
+    fill(root / "a/filler")
+    done = gossipctl(peer, "model", "export", root / "other/stopped")
+    assert done.returncode == 0, done.stderr
+    files = sorted((root / "other").iterdir())
+    assert [file.name for file in files] == ["running", "stopped"]
+    assert list(map(weights, files)) == [weights(root / "before")] * 2
+
+
+def test_a_daemon_that_sees_other_files_gives_the_next_step(root):
+    private = (*UNSHARE, "sh", "-c", 'mount -t tmpfs none "$0" && exec "$@"', str(root / "other"))
+    with trained_on_full_disk(root, "linear", prefix=private) as peer:
+        done = gossipctl(peer, "model", "export", root / "other/model")
+    assert (done.returncode, list((root / "other").iterdir())) == (1, [])
+    assert "export the model at a partner" in done.stderr
