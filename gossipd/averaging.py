@@ -12,6 +12,7 @@ imported them already.
 from __future__ import annotations
 
 import copy
+import ctypes
 import json
 import sys
 from collections.abc import Iterator, Mapping
@@ -285,7 +286,7 @@ def _on_cpu(name: object, value: Any) -> Any:
         raise TypeError(f"{name!r} cannot be the name of a tensor; use another string")
     numpy = sys.modules.get("numpy")
     if _is_tensor(value):
-        array = value.detach().cpu().to_dense().contiguous()
+        array = value.detach().cpu().to_dense().resolve_neg().contiguous()
     elif numpy is not None and isinstance(value, numpy.ndarray | numpy.generic):
         if hasattr(value, "mask"):
             raise TypeError(f"{name!r} is a masked array; fill in its missing values first")
@@ -309,8 +310,10 @@ def _dtype(array: Any) -> str | None:
 def _bytes_of(array: Any) -> memoryview:
     """Return the memory of a contiguous array or tensor."""
     if _is_tensor(array):
-        flat = array.as_strided([array.numel()], [1])  # a tensor with one value may have any stride
-        return memoryview(flat.view(sys.modules["torch"].uint8).numpy())
+        # Not `Tensor.numpy`: the caller may lack numpy.
+        memory = (ctypes.c_char * array.nbytes).from_address(array.data_ptr())
+        vars(memory)["tensor"] = array  # keeps it alive
+        return memoryview(memory).cast("B")
     return memoryview(array.reshape(-1).view("uint8"))
 
 

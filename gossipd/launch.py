@@ -64,6 +64,8 @@ def has_study() -> bool:
 def _packages_folder() -> str:
     spec = importlib.util.find_spec("gossipd")
     file = spec.origin if spec and spec.origin else __file__
+    if os.path.basename(file) == "gossipd.py":  # the stand-in of `gossipd.script_path`
+        file = os.path.dirname(file)
     return os.path.dirname(os.path.dirname(file))
 
 

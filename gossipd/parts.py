@@ -109,18 +109,29 @@ def _class_numbers(labels: Any, kind: str) -> Tensor:
     """Return each record's class as its rank among the sorted classes: int64 [n], from 0. For a
     `kind` that ignores classes, all are 0.
     """
-    import numpy
     import torch
 
     if kind in WITHOUT_CLASSES:
         return torch.zeros(len(labels), dtype=torch.int64, device="cpu")
-    values = numpy.asarray(labels.tolist() if hasattr(labels, "tolist") else list(labels))
-    if values.ndim == 2 and values.shape[1] == 1:
-        values = values[:, 0]
-    has_fractions = values.dtype.kind == "f" and (values != values.round()).any()
-    if values.ndim != 1 or values.dtype.kind == "O" or has_fractions:
+    values = [_plain(label) for label in _plain(labels)]
+    if all(isinstance(value, list | tuple) and len(value) == 1 for value in values):  # a column
+        values = [_plain(value[0]) for value in values]
+    has_texts = any(isinstance(value, str) for value in values)
+    if has_texts and all(isinstance(value, str | int | float) for value in values):
+        values = [str(value) for value in values]
+    elif not (all(map(_is_whole, values)) or all(isinstance(value, bytes) for value in values)):
         raise ValueError(
             f"gossipd.split: the kind {kind} needs one class for each record, and none missing."
             f" Pass classes, such as bins of the targets, or take {', '.join(WITHOUT_CLASSES)}"
         )
-    return torch.from_numpy(numpy.unique(values, return_inverse=True)[1].astype(numpy.int64))
+    ranks = {value: rank for rank, value in enumerate(sorted(set(values)))}
+    return torch.tensor([ranks[value] for value in values], dtype=torch.int64, device="cpu")
+
+
+def _plain(value: Any) -> Any:
+    """Convert an array, a tensor or a scalar of theirs to Python's own types."""
+    return value.tolist() if hasattr(value, "tolist") else value
+
+
+def _is_whole(value: object) -> bool:
+    return isinstance(value, int) or (isinstance(value, float) and value.is_integer())

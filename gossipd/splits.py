@@ -8,29 +8,33 @@ Rules kept here:
 - each random generator is derived from the job's `seed` and a purpose, with SHARED in place of a
   peer's number. So all peers compute the same split;
 - the caller has checked the ranges of the settings. These functions only check that the settings
-  fit the data.
+  fit the data;
+- all splits work without numpy, which a script may lack. `dirichlet` and `quantity` then draw other
+  shares, from the same distribution.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable
-from typing import Protocol
+import math
+import random
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Protocol
 
-import numpy
 import torch
-from numpy.typing import NDArray
 from torch import Tensor
 
 from gossipd.seeds import SHARED, generator, integer
+
+if TYPE_CHECKING:
+    import numpy
+    from numpy.typing import NDArray
 
 # A part with fewer than MINIMUM_SAMPLES could hardly fill a batch. With strong skew and many parts,
 # a random draw often misses this minimum. After REDRAWS attempts, samples are moved from the
 # largest parts instead.
 MINIMUM_SAMPLES = 10
 REDRAWS = 20
-
-Counts = NDArray[numpy.int64]
 
 
 class CannotSplit(ValueError):
@@ -120,9 +124,7 @@ def dirichlet(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
     Hsu et al. 2019 (arXiv:1909.06335) in the variant of Yurochkin et al. 2019 (ICML, section 4).
     Every part has at least min(MINIMUM_SAMPLES, ⌊n / parts⌋) samples.
     """
-    return _dirichlet_split(
-        samples_by_class(labels, seed), partition, numpy_generator(seed, "dirichlet shares")
-    )
+    return _dirichlet_split(samples_by_class(labels, seed), partition, seed, "dirichlet shares")
 
 
 def quantity(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
@@ -131,9 +133,7 @@ def quantity(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
     Li et al. 2022 (NIID-Bench, arXiv:2102.02079, section on quantity skew). Every part has at least
     min(MINIMUM_SAMPLES, ⌊n / parts⌋) samples.
     """
-    return _dirichlet_split(
-        [_shuffled(labels, seed)], partition, numpy_generator(seed, "quantity shares")
-    )
+    return _dirichlet_split([_shuffled(labels, seed)], partition, seed, "quantity shares")
 
 
 def label_separated(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
@@ -157,6 +157,8 @@ def numpy_generator(seed: int, purpose: str) -> numpy.random.Generator:
     """Return a numpy generator that is equal at all peers. numpy is used because its Dirichlet
     sampler also works for very small concentrations, where all gamma samples underflow to zero.
     """
+    import numpy
+
     return numpy.random.default_rng(integer(seed, SHARED, purpose))
 
 
@@ -178,30 +180,52 @@ def samples_by_class(labels: Tensor, seed: int, *, classes: int = 0) -> list[Ten
 
 
 def _dirichlet_split(
-    groups: list[Tensor], partition: Settings, rng: numpy.random.Generator
+    groups: list[Tensor], partition: Settings, seed: int, purpose: str
 ) -> list[Tensor]:
     """Split each group, which has the sample indices of one class or of the whole data set."""
     sizes = [len(samples) for samples in groups]
     minimum = min(MINIMUM_SAMPLES, sum(sizes) // partition.parts)
+    draws = _draw_shares(len(groups), partition, seed, purpose)
     for _ in range(REDRAWS):
-        counts = _draw_counts(rng, sizes, partition)
+        counts = _counts_of(next(draws), sizes)
         if counts.sum(0).min() >= minimum:
             break
     return _with_minimum(split_groups(groups, counts), minimum)
 
 
-def _draw_counts(rng: numpy.random.Generator, sizes: list[int], partition: Settings) -> Counts:
+def _draw_shares(groups: int, partition: Settings, seed: int, purpose: str) -> Iterator[Tensor]:
+    """Yield draws from Dir(alpha), without end. Each is float64 [groups, parts]."""
+    alphas = [partition.alpha] * partition.parts
+    try:
+        rng = numpy_generator(seed, purpose)
+    except ImportError:
+        plain_rng = random.Random(integer(seed, SHARED, purpose))
+        while True:
+            logs = [
+                [_log_gamma_sample(plain_rng, alpha) for alpha in alphas] for _ in range(groups)
+            ]
+            yield torch.tensor(logs, dtype=torch.float64, device="cpu").softmax(1)
+    while True:
+        yield torch.from_numpy(rng.dirichlet(alphas, size=groups))
+
+
+def _log_gamma_sample(rng: random.Random, alpha: float) -> float:
+    """Return the logarithm of a sample of Gamma(alpha), which itself underflows for a small alpha.
+    Gamma(alpha) is distributed as Gamma(alpha + 1) · U^(1 / alpha), for a uniform U.
+    """
+    return math.log(rng.gammavariate(alpha + 1, 1)) + math.log(1 - rng.random()) / alpha
+
+
+def _counts_of(shares: Tensor, sizes: list[int]) -> Tensor:
     """int64 [groups, parts]: the number of samples of each group in each part."""
-    shares = rng.dirichlet([partition.alpha] * partition.parts, size=len(sizes))
+    totals = torch.tensor(sizes, device="cpu")[:, None]
     # Cut each group at its cumulative shares, rounded to whole samples. The counts are the
     # distances between the cuts, so they add up to the group's size.
-    cuts = numpy.cumsum(shares, axis=1)[:, :-1] * numpy.array(sizes)[:, None]
-    inner = numpy.clip(numpy.rint(cuts).astype(numpy.int64), 0, numpy.array(sizes)[:, None])
-    ends = [numpy.zeros((len(sizes), 1), numpy.int64), inner, numpy.array(sizes)[:, None]]
-    return numpy.diff(numpy.concatenate(ends, axis=1), axis=1)
+    cuts = (shares.cumsum(1)[:, :-1] * totals).round().long().minimum(totals)
+    return torch.cat([torch.zeros_like(totals), cuts, totals], dim=1).diff(dim=1)
 
 
-def split_groups(groups: list[Tensor], counts: Counts) -> list[Tensor]:
+def split_groups(groups: list[Tensor], counts: Tensor | NDArray[numpy.int64]) -> list[Tensor]:
     """Build the parts by taking `counts[g, p]` samples of group g for part p. Samples beyond the
     sum of a group's row are left out.
     """

@@ -34,6 +34,7 @@ from cli.launcher.display import Display, open_display
 from cli.launcher.watchdog import Watchdog, open_watchdog
 from gossipd.cores import script_thread_variables
 from gossipd.script.processes.preemption import MARKER, SIGNAL_SPREAD_S
+from gossipd.script_path import script_path_variables
 from gossipd.system import processes
 
 POLL_S = SIGNAL_SPREAD_S / 10  # adds little to the delay of a signal
@@ -115,6 +116,7 @@ def run_command(
         **os.environ,
         **flags,
         **script_thread_variables(command),
+        **script_path_variables(),
         "GOSSIPD_SOCKET": str(socket),
         MARKER: str(marker),
     }

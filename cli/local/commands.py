@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.arguments import add_set_flag, described, job_of
-from cli.script_command import is_script, script_command
+from cli.script_command import is_python, is_script, script_command
 
 if TYPE_CHECKING:
     from cli.local.scripts import Script
@@ -29,12 +29,14 @@ def add_commands(commands: Any) -> None:
         "gossipd local job.toml --peers 4 --png accuracy.png",
         "gossipd local --peers 3 --set lr=0.03 train.py --data ./scans",
         "gossipd local --peers 8 --compare --uplink 100 train.py",
+        "gossipd local --compare ~/my-env/bin/python train.py",
     ))  # fmt: skip
     local.set_defaults(run=_local)
     local.add_argument(
         "job",
         type=Path,
-        help="a job file (TOML), a training script (.py), or a Flower app's folder",
+        help="a job file (TOML), a training script (.py), a Flower app's folder, or another"
+        " environment's python, followed by the script",
     )
     local.add_argument(
         "arguments", nargs=argparse.REMAINDER, action=_AfterFile, help="the script's arguments"
@@ -105,13 +107,17 @@ class _AfterFile(argparse.Action):
     def __call__(
         self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, words: Any, *_: object
     ) -> None:
-        if is_script(namespace.job):
+        if not _is_job_file(namespace.job):
             namespace.arguments = words
             return
         namespace.arguments = []
         flags = argparse.ArgumentParser(prog=f"{parser.prog} JOB")
         _add_local_flags(flags)
         flags.parse_args(words, namespace)
+
+
+def _is_job_file(first_word: Path) -> bool:
+    return not (is_script(first_word) or is_python(str(first_word)))
 
 
 def _count(text: str, what: str = "daemons") -> int:
@@ -143,7 +149,7 @@ def _local(arguments: argparse.Namespace) -> int:
     from cli.local.run import run_local, script_job
 
     script = _script_of(arguments)
-    lacks_job_file = is_script(arguments.job)
+    lacks_job_file = not _is_job_file(arguments.job)
     job = script_job(arguments.peers or SCRIPT_PEERS) if lacks_job_file else job_of(arguments.job)
     # --seeds and --uplink without --compare are mistakes, which `request_of` reports.
     if arguments.compare or arguments.seeds or arguments.uplink:
@@ -179,11 +185,14 @@ def _script_of(arguments: argparse.Namespace) -> Script | None:
         return SchemaError([Problem("command line", word, finding, hint)])
 
     file = arguments.job
-    if command := script_command(file, arguments.arguments):
+    if not _is_job_file(file):
+        command = script_command(file, arguments.arguments) or (str(file), *arguments.arguments)
         if arguments.train:
             raise mistake("--train", f"{file} is the script already", "leave out one of them")
-        if not file.exists():
+        if is_script(file) and not file.exists():
             raise mistake(str(file), "there is no such script", "check the path")
+        if len(command) == 1:
+            raise mistake(str(file), "lacks its script", f"write {file} train.py")
         return Script(command, arguments.set, is_shown=True)
     if not arguments.train.strip():
         if arguments.set:

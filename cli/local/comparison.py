@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import shutil
 import subprocess
 import sys
 import threading
@@ -23,6 +24,7 @@ from cli.local import comparison_report
 from cli.local.daemons import PeerFailed, end_process, interrupt_on_sigterm
 from cli.local.run import check_outputs
 from cli.local.scripts import Script
+from cli.script_command import is_python, is_script
 from gossipd.client import TIMED_OUT, ControlError
 from gossipd.launch import module_command
 from gossipd.printable import printable
@@ -56,21 +58,22 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         hint = "for a built-in model, write an experiment with `kinds`: gossipd manual laboratory"
         raise mistake("--compare", "needs a training script", hint)
 
-    # `is_shown` means that the user has named the script directly. Otherwise it comes from --train,
-    # which must be `python FILE.py …`, because the laboratory runs the file with its own Python.
-    if script.is_shown:
+    # The laboratory runs the file itself, so it needs the interpreter and the file apart.
+    program, *words = script.command
+    if is_script(arguments.job):
         file = str(arguments.job)
         words = arguments.arguments
-    else:
-        program, *words = script.command
-        if not (Path(program).name.startswith("python") and words and words[0].endswith(".py")):
-            hint = "write --train 'python train.py'"
-            raise mistake("--train", "--compare needs a Python script, with one process", hint)
-        # The parent of a bare `python` is Path().
-        if Path(program).parent not in (Path(), Path(sys.executable).parent):
-            finding = f"--compare runs the script with gossipd's Python, {sys.executable}"
-            raise mistake("--train", finding, "install gossipd in the script's environment")
+    elif is_python(program) and words and words[0].endswith(".py"):
         file = words.pop(0)
+    else:
+        finding = "--compare needs a Python script, with one process"
+        if arguments.train:
+            raise mistake("--train", finding, "write --train 'python train.py'")
+        raise mistake(program, finding, f"write {program} train.py")
+    if arguments.train and Path(program).name == program:  # without a path, it is gossipd's own
+        program = sys.executable
+    if (python := shutil.which(program)) is None:
+        raise mistake(program, "there is no such program", "check the path")
     partition = replace(job.partition, parts=arguments.peers or job.partition.parts)
     return Request(
         file=file,
@@ -80,6 +83,7 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         seeds=arguments.seeds or (job.seed,),
         uplink_mbit=arguments.uplink or 0.0,
         wants_curves=arguments.png is not None,
+        python=str(Path(python).absolute()),  # not resolved: that would leave its environment
     )
 
 

@@ -20,6 +20,7 @@ from cli.launcher.watchdog import Watchdog
 from cli.local.daemons import STOP_S, LocalPeer, PeerFailed
 from gossipd.printable import printable
 from gossipd.script.runs.config_values import FRESH, SET
+from gossipd.script_path import script_path_variables
 from gossipd.system import processes
 from gossipd.trial.folders import shared_files_note
 from gossipd.trial.writes import WRITES, WRITES_LOG
@@ -87,6 +88,7 @@ def running_scripts(
                 WRITES: str(daemon.data_dir.absolute() / WRITES_LOG),
                 "OMP_NUM_THREADS": "1",
                 "PYTHONUNBUFFERED": "1",  # else a log would have the traceback before the prints
+                **script_path_variables(),
             }
             if parts:
                 variables["GOSSIPD_DATA_PART"] = f"{index + 1}/{parts}"

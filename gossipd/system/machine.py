@@ -52,9 +52,7 @@ def usable_cores() -> int:
 def usable_memory_bytes() -> int:
     """Return this machine's memory, or the lower limit of this process's container or service."""
     if sys.platform == "win32":
-        import psutil
-
-        return int(psutil.virtual_memory().total)
+        return _windows_memory()[0]
     else:
         limits = [limit for _, limit in _memory_limits(CGROUPS)]
         return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *limits])
@@ -72,10 +70,28 @@ def free_memory_bytes() -> int:
             held = max(sum(counters.get(key, 0) for key in keys) for keys in HELD_MEMORY)
             free.append(max(0, limit - held))
         return min(free)
+    elif sys.platform == "win32":
+        return _windows_memory()[1]
     else:
-        import psutil
-
+        try:
+            import psutil
+        except ImportError:  # a script's environment may lack it; macOS has no other simple way
+            return usable_memory_bytes()
         return int(psutil.virtual_memory().available)
+
+
+if sys.platform == "win32":
+
+    def _windows_memory() -> tuple[int, int]:
+        """Return the total and the available bytes, without psutil, which a script may lack."""
+        import ctypes
+
+        # MEMORYSTATUSEX has eight words. The first begins with its size, and the next two are
+        # ullTotalPhys and ullAvailPhys.
+        status = (ctypes.c_uint64 * 8)(64)
+        if not ctypes.windll.kernel32.GlobalMemoryStatusEx(status):
+            raise ctypes.WinError()
+        return status[1], status[2]
 
 
 def rss_bytes() -> int | None:

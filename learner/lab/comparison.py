@@ -136,6 +136,7 @@ class _Comparison:
             evaluations=CURVE_POINTS if self._request.wants_curves and not is_probe else 1,
             first_weights=self._first_weights,
             mirrors=self._mirrors,
+            python=self._request.python,
             on_begin=on_begin,
             on_round=on_round,
         )

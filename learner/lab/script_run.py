@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import math
 import statistics
+import sys
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -84,6 +85,7 @@ def run_script(
     evaluations: int = 0,
     first_weights: Tensor | None = None,
     mirrors: Mirrors | None = None,
+    python: str = sys.executable,
     on_begin: Callable[[Job], None] = lambda job: None,
     on_round: Callable[[int], None] = lambda round: None,
 ) -> ScriptOutcome:
@@ -93,6 +95,7 @@ def run_script(
     - `evaluations`: about how often the owners evaluate in the run; 0 leaves that to the job;
     - `first_weights`: the initial model; None for that of the first owner's script;
     - `mirrors`: gives each owner a folder of its own (`gossipd.trial`);
+    - `python`: the interpreter of the scripts;
     - `on_begin`: is called with the completed job, before the first round.
 
     Raises LearnerError for a job or a script that cannot run.
@@ -112,7 +115,14 @@ def run_script(
     with (
         torch_threads(threads),
         open_owners(
-            script, job, decide, pools=pools, threads=threads, at_once=at_once, mirrors=mirrors
+            script,
+            job,
+            decide,
+            pools=pools,
+            threads=threads,
+            at_once=at_once,
+            mirrors=mirrors,
+            python=python,
         ) as owners,
     ):
         if first_weights is not None:

@@ -6,6 +6,7 @@ The laboratory gets one Request, and replies with Progress and Result messages.
 from __future__ import annotations
 
 import json
+import sys
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -26,6 +27,7 @@ class Request:
     wants_curves: bool = False  # see `Result.curve`
     # Where each owner gets a folder for what it writes (`gossipd.trial`); '' for the current one.
     folder: str = ""
+    python: str = sys.executable  # the absolute path of the script's interpreter
 
     @classmethod
     def from_json(cls, text: str) -> Request:

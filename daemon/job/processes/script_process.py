@@ -28,6 +28,7 @@ from daemon.job.processes.process_log import bound_log, last_line
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.cores import script_thread_variables
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
+from gossipd.script_path import script_path_variables
 from gossipd.system import shell
 from gossipd.system.files import is_disk_full, replace
 from gossipd.system.processes import Kind, ProcessTree, open_log, popen_arguments
@@ -224,6 +225,7 @@ class ScriptProcess:
             "GOSSIPD_DATA_DIR": str(self._config.data_dir),
             "GOSSIPD_SOCKET": str(self._config.control_socket),
             "GOSSIPD_SUPERVISED": "1",
+            **script_path_variables(),
         }
         if self._config.job:
             variables["GOSSIPD_JOB"] = self._config.job

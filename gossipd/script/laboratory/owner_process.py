@@ -58,11 +58,11 @@ class Start:
     log: str
     seed: int
 
-    def command(self) -> list[str]:
+    def command(self, python: str) -> list[str]:
         """Return the command of a new process. Pass the `environment` separately, because other
         users of the machine can read a command line."""
         without_environment = asdict(replace(self, environment={}))
-        return [sys.executable, "-P", "-m", MODULE, "run", json.dumps(without_environment)]
+        return [python, "-P", "-m", MODULE, "run", json.dumps(without_environment)]
 
 
 def run(start: Start) -> None:
@@ -138,7 +138,9 @@ def _become_owner(start: Start, *, needs_new_python: bool) -> None:
         os.dup2(log.fileno(), sys.stderr.fileno())
     os.chdir(start.directory)
     if needs_new_python or _is_bad_fork():
-        processes.replace_process(start.command(), start.environment)  # does not return
+        processes.replace_process(
+            start.command(sys.executable), start.environment
+        )  # does not return
     os.environ.update(start.environment)
     # Watch which files the script writes. A new interpreter begins that when it imports `gossipd`.
     writes.watch()

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 import tempfile
 import threading
 import time
@@ -253,13 +254,14 @@ def open_owners(
     threads: int = 1,
     at_once: int = 1,
     mirrors: Mirrors | None = None,
+    python: str = sys.executable,
 ) -> Iterator[Owners]:
     """Start one process of the script for each owner, and end them all after the block.
 
     `written` is the job as the user wrote it. `decide` gets the first owner's proposal, and returns
     the job that is run. `at_once` owners work at the same time, but all of them do if the run
     `pools` gradients. Each owner has `threads` threads. Without `mirrors`, all run in the script's
-    folder. Raises LearnerError.
+    folder. `python` is their interpreter. Raises LearnerError.
     """
     count = written.partition.parts
     pool = GradientPool()
@@ -268,7 +270,9 @@ def open_owners(
     with ExitStack() as stack:
         folder = Path(tempfile.mkdtemp(prefix="gossipd-lab-"))
         stack.callback(remove_tree, folder, ignore_errors=True)
-        starter = _Starter(script, written, folder, mirrors, pools=pools, threads=threads)
+        starter = _Starter(
+            script, written, folder, mirrors, pools=pools, threads=threads, python=python
+        )
         stack.callback(starter.close)
         start_executor = stack.enter_context(ThreadPoolExecutor(at_once))
         work_executor = stack.enter_context(ThreadPoolExecutor(count if pools else at_once))
@@ -307,6 +311,7 @@ class _Starter:
         *,
         pools: bool,
         threads: int,
+        python: str,
     ) -> None:
         # The script fills in the number of rounds and steps, unless the user has set them.
         job_table = leaving_length_open(as_table(written), written)
@@ -319,7 +324,9 @@ class _Starter:
         self._mirrors = mirrors
         self._mirror_of: dict[int, Mirror] = {}
         directory = str(Path(script.directory).absolute())
-        self._common = Common(script.shared_imports(), directory, common_environment(threads))
+        self._common = Common(
+            python, script.shared_imports(), directory, common_environment(threads)
+        )
         self._processes: list[OwnerProcess] = []
         self._trainers: list[Owner] = []
         self._lock = threading.Lock()  # ensures that no process starts after `kill`

@@ -12,7 +12,6 @@ import contextlib
 import json
 import os
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -21,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from gossipd.script.laboratory.owner_process import MODULE, Start
+from gossipd.script_path import script_path_variables
 from gossipd.system import processes
 from learner.errors import LearnerError
 
@@ -37,6 +37,7 @@ CLEAN_S = 5.0  # how long they get for that
 class Common:
     """What the processes of all owners have in common."""
 
+    python: str  # the path of the interpreter, which need not be gossipd's
     modules: tuple[str, ...]  # the modules that the fork server imports before it forks
     directory: str  # the working directory
     environment: dict[str, str]
@@ -49,7 +50,7 @@ class _ForkServer:
         self.common = common
         self._lock = threading.Lock()
         self._process = processes.start(
-            [sys.executable, "-P", "-m", MODULE, "serve", *common.modules],
+            [common.python, "-P", "-m", MODULE, "serve", *common.modules],
             processes.Kind.APART,  # it does not get the terminal's Ctrl-C
             cwd=common.directory,
             env=common.environment,
@@ -76,7 +77,11 @@ class _ForkServer:
             requests.flush()
             return json.loads(answers.readline())
         reason = processes.exit_reason(self._process.wait())
-        raise LearnerError("script", f"the process that starts the scripts has ended ({reason})")
+        raise LearnerError(
+            "script",
+            f"the process that starts the scripts has ended ({reason}). Check that"
+            f" {self.common.python} is Python 3.11 or newer, and can import torch",
+        )
 
     def close(self) -> None:
         atexit.unregister(self.close)
@@ -113,6 +118,7 @@ def common_environment(threads: int) -> dict[str, str]:
         "PYTHONUNBUFFERED": "1",  # keeps prints and tracebacks in their true order in the log
         # Without this, a call of torch.cuda.is_available would make later forks unusable.
         "PYTORCH_NVML_BASED_CUDA_CHECK": "1",
+        **script_path_variables(),
     }
 
 
@@ -143,7 +149,7 @@ class OwnerProcess:
             if processes.CAN_FORK:
                 self._pid = self._fork(start, common)
             else:
-                self._pid = self._start_afresh(start)
+                self._pid = self._start_afresh(start, common.python)
             self._tree = processes.ProcessTree(self._pid)
         except OSError as error:
             raise LearnerError("script", f"cannot start the script: {error}") from None
@@ -154,10 +160,10 @@ class OwnerProcess:
         self._poll = lambda: server.ask(poll=pid)
         return pid
 
-    def _start_afresh(self, start: Start) -> int:
+    def _start_afresh(self, start: Start, python: str) -> int:
         with processes.open_log(self._log) as log:
             process = processes.start(
-                start.command(),
+                start.command(python),
                 processes.Kind.TREE,
                 cwd=start.directory,
                 env=start.environment,
