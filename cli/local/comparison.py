@@ -34,6 +34,7 @@ from learner.job.defaults import as_submitted
 from learner.job.settings import Job
 from learner.protocol.comparison import PROGRAM, WAYS, Progress, Request, Result
 from learner.protocol.libraries import NO_TORCH, lacks_torch
+from learner.sandbox.file_changes import CannotWatch, watched
 from learner.schema import Problem, SchemaError
 
 IN_EXPERIMENT = "an experiment can have attackers and keep models: gossipd manual laboratory"
@@ -106,7 +107,7 @@ def run_comparison(
     try:
         check_outputs(png, export=None)
         with display.open_display("gossipd local") as screen:
-            for event in _events(request, limit_s):
+            for event in _events(request, files, limit_s):
                 if isinstance(event, Result):
                     results.append(event)
                 elif not as_json:
@@ -140,17 +141,38 @@ def run_comparison(
     return code
 
 
-def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Result]:
+@contextlib.contextmanager
+def _laboratory(files: ComparisonFiles) -> Iterator[subprocess.Popen[bytes]]:
+    """Start the laboratory so that the user's files are safe, and end it after the block."""
+
+    def start() -> subprocess.Popen[bytes]:
+        # A child of the kind APART does not get the terminal's Ctrl-C, so this process ends it.
+        return processes.start(
+            module_command(PROGRAM),
+            processes.Kind.APART,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        )
+
+    with contextlib.ExitStack() as stack:
+        try:
+            process = stack.enter_context(watched(start, files.before_change))
+        except CannotWatch:
+            if warning := files.keep_copies():
+                print(f"warning: {printable(warning)}", file=sys.stderr)
+            process = start()
+        stack.enter_context(process)
+        stack.callback(end_process, process)
+        processes.end_with_this_process(process.pid)
+        yield process
+
+
+def _events(
+    request: Request, files: ComparisonFiles, limit_s: float | None
+) -> Iterator[Progress | Result]:
     """Start the laboratory, and yield what it reports. Raises PeerFailed, ControlError."""
     if lacks_torch():
         raise PeerFailed(NO_TORCH)
-    # A child of the kind APART does not get the terminal's Ctrl-C, so this process ends it.
-    process = processes.start(
-        module_command(PROGRAM), processes.Kind.APART, stdin=subprocess.PIPE, stdout=subprocess.PIPE
-    )
-    processes.end_with_this_process(process.pid)
-    assert process.stdin is not None
-    assert process.stdout is not None
     # Set if the time limit has ended the laboratory, to tell that from a crash.
     is_too_late = threading.Event()
 
@@ -159,8 +181,9 @@ def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Resu
         process.terminate()
 
     with contextlib.ExitStack() as stack:
-        stack.enter_context(process)
-        stack.callback(end_process, process)
+        process = stack.enter_context(_laboratory(files))
+        assert process.stdin is not None
+        assert process.stdout is not None
         if limit_s is not None:
             timer = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), end_at_limit)
             timer.start()

@@ -3,7 +3,8 @@
 The comparison's temporary folder has:
 - WAY-N/ownerK: the mirror of owner K in the N-th run of a way, such as gossipd-1/owner0;
 - PREPARED: what the first script has downloaded or computed for all owners;
-- ORIGINALS_FOLDER: copies of the user's files that scripts have changed (`originals`).
+- ORIGINALS_FOLDER: copies of the user's files that scripts have changed (`originals`);
+- SHARED_FOLDER: the copies of large files that all owners use together (`changes`).
 """
 
 from __future__ import annotations
@@ -19,13 +20,18 @@ from pathlib import Path
 
 from gossipd.quantities import data_size
 from gossipd.system.files import remove_tree
-from gossipd.trial.mirror import SMALL_BYTES, Mirror, files_in, stamp_of
+from gossipd.trial.changes import SHARED_FOLDER, Change, before_change, written_shared_copies
+from gossipd.trial.mirror import MAX_ENTRIES, SMALL_BYTES, Mirror, files_in, stamp_of
 from gossipd.trial.originals import ORIGINALS_FOLDER, Originals, changed_files, is_of_tool
 from gossipd.trial.writes import CLOCK_TICK_S, DELETIONS_LOG, logged_paths
 
 PREPARED = "prepared"
 MAX_NAMED = 5  # the most files that a note names
 MAX_WATCHED = 100_000  # overflow rule: in a larger folder, the deepest files are not compared
+MIRRORS = "*-*/owner*"  # the pattern of the mirrors' roots
+# Where some writes cannot be seen, so much of the user's folder is copied beforehand. That takes
+# a few seconds.
+MAX_PRECAUTION_BYTES = 2 << 30
 NO_LINKS = (
     "this system allows no symbolic links here, so all owners and ways run in your folder, and"
     " may overwrite your files or resume from each other's. On Windows, switch on Developer Mode,"
@@ -114,6 +120,47 @@ class ComparisonFiles:
         self._folder = Path(tempfile.mkdtemp(prefix="gossipd-compare-")).resolve()
         self._stamps_before = self._stamps()
         self.root = self._folder if self._can_link() else None  # None: no mirrors are possible
+        began_at = time.time() - CLOCK_TICK_S
+        self._originals = Originals(self._folder / ORIGINALS_FOLDER, Path.cwd().resolve(), began_at)
+
+    def before_change(self, path: Path, change: Change) -> None:
+        """Prepare for a change by any process of the comparison. Raises OSError."""
+        mirror = None
+        if path.is_relative_to(self._folder):
+            top = Path(*path.relative_to(self._folder).parts[:2])
+            if not top.match(MIRRORS):
+                return
+            mirror = Mirror(self._folder / top)
+        before_change(path, change, mirror, self._originals)
+
+    def keep_copies(self) -> str:
+        """Copy the user's files now, because their changes cannot be seen in time. Returns a
+        warning if some are too large for that, and otherwise ''.
+
+        The small files of a very large folder are taken for a data set, and get no copy.
+        """
+        sizes = {file: stamp[0] for file, stamp in self._stamps_before.items() if stamp}
+        entries = Counter(file.parent for file in sizes)
+        room_bytes = min(MAX_PRECAUTION_BYTES, shutil.disk_usage(self._folder).free // 2)
+        left_out = []
+        for file in sorted(sizes, key=sizes.__getitem__):
+            if sizes[file] <= SMALL_BYTES and entries[file.parent] > MAX_ENTRIES:
+                continue
+            room_bytes -= sizes[file]
+            if room_bytes < 0:
+                left_out.append(file)
+                continue
+            try:
+                self._originals.keep(file.resolve())
+            except OSError:
+                left_out.append(file)
+        if not left_out:
+            return ""
+        return (
+            f"gossipd could keep no copy of {_names_of(left_out)}. On this system, it does not see"
+            " when compiled code other than torch.save writes a file. If your script overwrites"
+            " one of these in that way, press Ctrl-C and move it away"
+        )
 
     def _can_link(self) -> bool:
         """Whether symbolic links work, and the folder is on the working directory's drive."""
@@ -129,8 +176,19 @@ class ComparisonFiles:
         """Delete the folder unless it has written files, and return the notes for the user."""
         notes = [] if self.root else [NO_LINKS]
         prepared = Mirror(self._folder / PREPARED)
-        for root in self._folder.glob("*-*/owner*"):  # an interrupted run has not been pruned
+        for root in self._folder.glob(MIRRORS):  # an interrupted run has not been pruned
             Mirror(root).prune(prepared)
+        if shared := set(written_shared_copies(self._folder / SHARED_FOLDER)):
+            names = _names_of(
+                [
+                    prepared.original_of(file) if file.is_relative_to(prepared.root) else file
+                    for file in shared
+                ]
+            )
+            notes.append(
+                f"a script has written into a copy of {names} that several owners may have shared,"
+                " so they may have seen each other's values. Put gossipd.part()[0] into the name"
+            )
         copies = dict(changed_files(self._folder / ORIGINALS_FOLDER))
         if written := sorted(set(files_in(self._folder)) - set(copies.values())):
             example = min(

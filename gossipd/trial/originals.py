@@ -45,15 +45,8 @@ class Originals:
     def keep(self, file: Path) -> None:
         """Copy a file that is about to change, unless it needs no copy. Raises OSError."""
         copy = Mirror(self.root).place_of(file)
-        if copy.exists() or not self._is_of_user(file):
-            return
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        unfinished = copy.with_name(f"{UNFINISHED}{os.getpid()}")
-        try:
-            shutil.copy2(file, unfinished)
-            _put_in_place(unfinished, copy)
-        finally:
-            unfinished.unlink(missing_ok=True)
+        if not copy.exists() and self._is_of_user(file):
+            copy_once(file, copy)
 
     def _is_of_user(self, file: Path) -> bool:
         # The working directory and its parents may be hidden folders themselves, and do not count.
@@ -65,6 +58,17 @@ class Originals:
             is_older = min(status.st_mtime, status.st_ctime) < self.began_at
             return is_older and status.st_size > 0 and file.is_file()
         return False
+
+
+def copy_once(file: Path, copy: Path) -> None:
+    """Make a copy that appears whole. If several processes do that, the first copy stays."""
+    copy.parent.mkdir(parents=True, exist_ok=True)
+    unfinished = copy.with_name(f"{UNFINISHED}{os.getpid()}")
+    try:
+        shutil.copy2(file, unfinished)
+        _put_in_place(unfinished, copy)
+    finally:
+        unfinished.unlink(missing_ok=True)
 
 
 def _put_in_place(unfinished: Path, copy: Path) -> None:

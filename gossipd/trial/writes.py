@@ -1,10 +1,9 @@
 """Watches which files a script writes, from within its process.
 
-Before each change, it replaces the mirror's links on the path by copies (`Mirror.detach`). If the
-path is outside the mirror, it keeps a copy of the user's file (`originals`) and logs the path.
+It prepares for each change (`changes`), and logs the paths that are outside the mirror.
 
 It sees Python's own functions through an audit hook (PEP 578), `torch.save`, TorchScript and
-safetensors. Other compiled code, and programs that the script starts, write unseen.
+safetensors. Only the kernel sees other compiled code, and the programs that the script starts.
 """
 
 from __future__ import annotations
@@ -21,7 +20,8 @@ from types import ModuleType
 from typing import Any
 
 from gossipd.trial.after_import import after_import
-from gossipd.trial.mirror import Mirror, files_in
+from gossipd.trial.changes import Change, before_change
+from gossipd.trial.mirror import Mirror
 from gossipd.trial.originals import Originals
 
 # Environment variables.
@@ -33,27 +33,22 @@ WRITES_LOG = "writes"  # the usual file name of the log in WRITES
 DELETIONS_LOG = "deletions"  # a second log beside it, in the same format
 
 FLAGS_INDEX = 2  # the audit event "open" has the arguments (path, mode, flags)
-WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
-# These audit events change their first argument, or its target if it is a link.
-CHANGES = ("os.truncate", "os.chmod", "os.utime", "os.rmdir", "shutil.rmtree", "sqlite3.connect")
-# These change only a folder's entries. By event: which arguments are such entries.
-ENTRIES = {
-    "os.remove": [0],
-    "os.mkdir": [0],
-    "os.rename": [0, 1],
-    "os.link": [1],
-    "os.symlink": [1],
+# The other audit events that change files, with the change of each of their first arguments.
+EVENTS: dict[str, tuple[Change | None, ...]] = {
+    "os.truncate": (Change.EDIT,),
+    "os.utime": (Change.EDIT,),
+    "sqlite3.connect": (Change.UPDATE,),
+    "os.chmod": (Change.OTHER,),
+    "os.rmdir": (Change.OTHER,),
+    "os.mkdir": (Change.ADD,),
+    "os.symlink": (None, Change.ADD),
+    "os.link": (Change.OTHER, Change.ADD),  # a write to the new name would change the old one
+    "os.remove": (Change.REMOVE,),
+    "os.rename": (Change.REMOVE, Change.REMOVE),
+    "shutil.rmtree": (Change.REMOVE,),
 }
 DELETIONS = ("os.remove", "shutil.rmtree")
-# These may destroy a file's content, so the user's file is copied first. `os.utime` is listed
-# because `Originals` knows the user's files by their age, and would not copy this one later.
-OVERWRITES = ("open", "os.truncate", "os.utime", "sqlite3.connect")
-REMOVALS = (*DELETIONS, "os.rename")
-# Databases and memory maps are often opened for writing, but only read. Above this size, such a
-# file is taken for a data set, and gets no copy.
-MAX_UNSURE_BYTES = 256 << 20
 CLOCK_TICK_S = 0.02  # the times of files lag behind the clock by up to this much
-EVENTS = frozenset(("open", *CHANGES, *ENTRIES))
 # The classes of `torch.jit` that have a `save` of their own, with the name of its argument.
 TORCHSCRIPT_SAVERS = {
     "ScriptModule": "f",
@@ -74,7 +69,7 @@ def watch() -> None:
     )
 
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:
-        if event in EVENTS:
+        if event == "open" or event in EVENTS:
             watcher.on_event(event, arguments)
 
     def announcing(save: Callable[..., Any], keyword: str) -> Callable[..., Any]:
@@ -121,36 +116,27 @@ class _Watcher:
 
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Called before the change. An error here keeps the script from making it."""
-        if event == "open" and not arguments[FLAGS_INDEX] & WRITING:
+        changes = (Change.of_open(arguments[FLAGS_INDEX]),) if event == "open" else EVENTS[event]
+        if not any(changes):
             return
         with self._lock:
             if self._is_busy:
                 return
             self._is_busy = True
             try:
-                for index in ENTRIES.get(event, [0]):
-                    if isinstance(arguments[index], str | bytes | os.PathLike):
-                        path = Path(os.fsdecode(arguments[index])).absolute()
-                        self._before_change(event, path, arguments)
+                for argument, change in zip(arguments, changes, strict=False):
+                    if change and isinstance(argument, str | bytes | os.PathLike):
+                        self._before_change(event, Path(os.fsdecode(argument)).absolute(), change)
             finally:
                 self._is_busy = False
 
-    def _before_change(self, event: str, path: Path, arguments: tuple[Any, ...]) -> None:
-        """Detach the path. If it is outside the mirror, copy the user's files, and log the path."""
-        if "__pycache__" in path.parts or (event == "os.mkdir" and path.exists()):
+    def _before_change(self, event: str, named: Path, change: Change) -> None:
+        """Prepare for the change, and log the path if it is outside the mirror."""
+        if event == "shutil.rmtree" and self._mirror is not None:
+            self._mirror.detach(named)  # it refuses a link
+        path = before_change(named, change, self._mirror, self._originals)
+        if path is None:
             return
-        if self._mirror is not None:
-            truncates = event == "open" and arguments[FLAGS_INDEX] & os.O_TRUNC
-            changed = path.parent if event in ENTRIES else path
-            self._mirror.detach(changed, keeps_content=not truncates)
-            if event == "os.link":  # a write to the new name would change the old one
-                self._mirror.detach(Path(os.fsdecode(arguments[0])).absolute())
-        path = path.parent.resolve() / path.name  # if the last name is a link, it is not followed
-        if self._mirror is not None and path.is_relative_to(self._mirror.root):
-            return
-        if self._originals is not None:
-            for file in _endangered(event, path, arguments):
-                self._originals.keep(file)
         if event in ("open", "os.rename", "sqlite3.connect") and path not in self._logged:
             self._logged.add(path)
             _append(path, self._log)
@@ -160,18 +146,6 @@ class _Watcher:
     def _is_older_than_script(self, path: Path) -> bool:
         """Tell the user's files from the script's temporary ones."""
         return os.path.exists(path) and path.stat().st_mtime < self._began_at - CLOCK_TICK_S
-
-
-def _endangered(event: str, path: Path, arguments: tuple[Any, ...]) -> list[Path]:
-    """Return the files whose content an event may destroy."""
-    may_only_read = event == "sqlite3.connect" or (
-        event == "open" and arguments[FLAGS_INDEX] & (os.O_RDWR | os.O_TRUNC) == os.O_RDWR
-    )
-    if may_only_read and os.path.isfile(path) and path.stat().st_size > MAX_UNSURE_BYTES:
-        return []
-    if event in OVERWRITES:
-        return [Path(os.path.realpath(path))]
-    return files_in(path) if event in REMOVALS else []
 
 
 def logged_paths(log: Path) -> set[Path]:

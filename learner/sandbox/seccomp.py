@@ -25,6 +25,7 @@ import platform
 import struct
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 
 from learner.sandbox.landlock import SCOPES_SINCE, TRUNCATE_SINCE, call
@@ -206,12 +207,17 @@ def restrict(landlock_level: int) -> None:
         if (number := numbers[[*MACHINES].index(machine)]) is not None:
             # If the call has another number, skip this rule.
             instructions += [(EQUAL, 0, len(rule), number), *rule]
-    instructions.append(ALLOW)
+    with assembled([*instructions, ALLOW]) as program:
+        call("prctl", SET_SECCOMP, FILTER, program, 0, 0)
+
+
+@contextmanager
+def assembled(instructions: list[Instruction]) -> Iterator[bytes]:
+    """Yield a struct sock_fprog, which points to the program and is valid within the block."""
     program = ctypes.create_string_buffer(
         b"".join(struct.pack("=HBBI", *instruction) for instruction in instructions)
     )
-    sock_fprog = struct.pack("@HP", len(instructions), ctypes.addressof(program))
-    call("prctl", SET_SECCOMP, FILTER, sock_fprog, 0, 0)
+    yield struct.pack("@HP", len(instructions), ctypes.addressof(program))
 
 
 def _rules(level: int) -> Iterator[tuple[Numbers, list[Instruction]]]:

@@ -15,7 +15,8 @@ import torch
 from cli import gossipd
 from gossipd import split
 from gossipd.parts import PART
-from gossipd.trial import mirror, writes
+from gossipd.trial import changes, mirror, writes
+from gossipd.trial.changes import Change
 from gossipd.trial.folders import Mirrors
 from gossipd.trial.mirror import SMALL_BYTES, Mirror
 from gossipd.trial.originals import Originals, changed_files
@@ -344,9 +345,9 @@ def test_with_daemons_a_script_tells_the_joint_model_and_a_shared_file_is_named(
 
 
 def test_a_large_file_that_may_only_be_read_gets_no_copy(tmp_path, monkeypatch):
-    monkeypatch.setattr(writes, "MAX_UNSURE_BYTES", 3)
+    monkeypatch.setattr(changes, "MAX_UNSURE_BYTES", 3)
     file = tmp_path.resolve() / "data"
     file.write_text("rows")
-    assert not writes._endangered("sqlite3.connect", file, (file,))
-    assert not writes._endangered("open", file, (file, "r+", os.O_RDWR))
-    assert writes._endangered("open", file, (file, "w+", os.O_RDWR | os.O_TRUNC)) == [file]
+    assert not changes.endangered(file, writes.EVENTS["sqlite3.connect"][0])
+    assert not changes.endangered(file, Change.of_open(os.O_RDWR))
+    assert changes.endangered(file, Change.of_open(os.O_RDWR | os.O_TRUNC)) == [file]
