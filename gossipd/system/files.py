@@ -48,7 +48,9 @@ _SEEKING = threading.Lock()  # Windows needs two calls to read at an offset
 _unsynced_devices: set[int] = set()  # the file systems of which this process has warned
 
 
-def write_whole(path: Path, data: bytes, *, private: bool = False, sync: Sync = "name") -> None:
+def write_whole(
+    path: Path, data: bytes | bytearray | memoryview, *, private: bool = False, sync: Sync = "name"
+) -> None:
     """Write `data` with `whole_file`, which explains the options."""
     with whole_file(path, private=private, sync=sync) as file:
         file.write(data)

@@ -6,6 +6,8 @@ Rules kept here:
 - these broadcasts use gossipd's own gloo process group with a timeout of a year, because a peer may
   wait for hours. Tensors on the CPU use it too, because NCCL accepts no CPU tensors. All `Peer`
   objects of a process share it, and it ends with the script's default process group;
+- messages are pickled here, because PyTorch's collectives for objects need numpy, which a script
+  may lack. They pass only between the script's own processes;
 - to load weights, every process receives each whole tensor, and cuts out its own shard
   (`sharded_like`). The first process could not scatter the shards: with tensor parallelism, it may
   be outside the tensor's device mesh;
@@ -19,6 +21,7 @@ import datetime
 import inspect
 import itertools
 import math
+import pickle
 import sys
 import weakref
 from collections.abc import Callable, Iterable, Sequence
@@ -120,9 +123,12 @@ class DistributedRanks(Ranks):
         self.count = distributed.get_world_size()
 
     def share(self, message: Any) -> Any:
-        shared = [message]
-        self._distributed.broadcast_object_list(shared, src=0, group=self._group)
-        return shared[0]
+        data = pickle.dumps(message) if self.is_first else b""
+        size = _size_of(data)
+        self.broadcast(size)
+        buffer, values = _padded(data, int(size))
+        self.broadcast(values)
+        return message if self.is_first else pickle.loads(buffer)
 
     def all(self, is_true: bool) -> bool:
         return False not in self._all_gather(is_true)
@@ -166,13 +172,31 @@ class DistributedRanks(Ranks):
         self._distributed.broadcast(values, src=0, group=self._group_for(values))
 
     def _all_gather(self, answer: T) -> list[T]:
-        answers = [answer] * self.count
-        self._distributed.all_gather_object(answers, answer, group=self._group)
-        return answers
+        data = pickle.dumps(answer)
+        size = _size_of(data)
+        self._distributed.all_reduce(size, self._distributed.ReduceOp.MAX, group=self._group)
+        _, own = _padded(data, int(size))
+        answers = [_padded(b"", int(size)) for _ in range(self.count)]
+        self._distributed.all_gather([values for _, values in answers], own, group=self._group)
+        return [pickle.loads(buffer) for buffer, _ in answers]  # pickle ignores the padding
 
     def _group_for(self, tensor: torch.Tensor) -> Any:
         """Return gossipd's gloo group for a CPU tensor, and else None: the default group."""
         return self._group if tensor.is_cpu else None
+
+
+def _size_of(data: bytes) -> torch.Tensor:
+    import torch
+
+    return torch.tensor([len(data)], device="cpu")
+
+
+def _padded(data: bytes, size: int) -> tuple[bytearray, torch.Tensor]:
+    """Return `data` with zeros up to `size`, and a uint8 tensor on the same memory."""
+    import torch
+
+    buffer = bytearray(data.ljust(size, b"\0"))
+    return buffer, torch.frombuffer(buffer, dtype=torch.uint8)
 
 
 def _mesh_of(tensor: torch.Tensor) -> Any:
