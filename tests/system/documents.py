@@ -51,6 +51,10 @@ NOT_HERE = (
     "make installer",  # needs minutes, and NSIS
     "make test",  # runs this test
     "python mean.py",  # tests/system/test_daemon_average.py also compares its output
+    # tests/deploy/test_other_environment.py has such an environment.
+    "gossipd run ~/my-env/",
+    "gossipd local --compare ~/my-env/",
+    'gossipd start --train "/home/ann/my-env/',
     "gossipctl --url https://",  # a daemon elsewhere: tests/system/test_control_attacks.py has one
 )
 BUILD = """

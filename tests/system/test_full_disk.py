@@ -2,12 +2,15 @@
 
 import contextlib
 import subprocess
+import sys
 
 import pytest
 import safetensors.numpy
 
+import gossipd
 from cli.local.daemons import is_finished, local_peer
 from daemon.storage import audit
+from learner.imports import torchvision
 from tests.system.test_model_files import CODE, UNSHARE, gossipctl
 from tests.system.test_training import fill
 from tests.system.waiting import wait_until
@@ -22,7 +25,7 @@ def root(tmp_path_factory):
     (root / "a").mkdir()
     (root / "other").mkdir()
     (root / "net.py").write_text(CODE)
-    command = ["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", root / "a"]
+    command = ["mount", "-t", "tmpfs", "-o", "size=4m,nr_inodes=100", "tmpfs", root / "a"]
     if (mounted := subprocess.run(command, capture_output=True, text=True)).returncode:
         pytest.skip(f"no tmpfs can be mounted here: {mounted.stderr.strip()}")
     yield root
@@ -63,6 +66,51 @@ def test_a_model_is_exported_with_and_without_a_daemon_and_recorded_later(root, 
     files = sorted((root / "other").iterdir())
     assert [file.name for file in files] == ["running", "stopped"]
     assert list(map(weights, files)) == [weights(root / "before")] * 2
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_a_scripts_model_is_exported_as_a_folder(root):
+    torchvision()
+    transformers = pytest.importorskip("transformers")
+    config = transformers.BertConfig(
+        vocab_size=8, hidden_size=4, num_hidden_layers=1, num_attention_heads=1, intermediate_size=4
+    )
+    model = transformers.BertModel(config)
+    with local_peer("a", root / "a") as peer:
+        peer.call("job.submit", toml=JOB.format("script"))
+        script = gossipd.attach(model, data_dir=peer.data_dir)
+        fill(root / "a/filler")  # so only the learner has the final model
+        while not script.finished:
+            model.pooler.dense.bias.data += 1
+            script.step()
+        done = gossipctl(peer, "model", "export", root / "other")
+    assert done.returncode == 0, done.stderr
+    exported = transformers.BertModel.from_pretrained(root / "other")
+    assert exported.pooler.dense.bias.equal(model.pooler.dense.bias)
+
+
+CRASHING = """
+import contextlib, pathlib, numpy, gossipd
+root = pathlib.Path(__file__).parent
+if (root / "a/filler0").exists():
+    (root / "restarted").touch()
+    raise SystemExit
+peer = gossipd.attach({"w": numpy.zeros(2, "float32")})
+while peer.round < 2:
+    peer.step()
+with contextlib.suppress(OSError):  # leave no room for a new file
+    for number in range(100):
+        (root / f"a/filler{number}").touch()
+raise SystemExit(1)
+"""
+
+
+def test_a_script_is_restarted_without_room_for_its_log(root):
+    (root / "train.py").write_text(CRASHING)
+    with local_peer("a", root / "a", ["--train", f"{sys.executable} {root}/train.py"]) as peer:
+        training = {"rounds": 100_000, "min_peers": 1}
+        peer.call("job.submit", job={"model": {"name": "script"}, "training": training})
+        wait_until((root / "restarted").exists, 20, "its second start")
 
 
 def test_a_daemon_that_sees_other_files_gives_the_next_step(root):
