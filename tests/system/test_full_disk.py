@@ -90,7 +90,7 @@ def test_a_scripts_model_is_exported_as_a_folder(root):
 
 
 CRASHING = """
-import contextlib, pathlib, numpy, gossipd
+import contextlib, os, pathlib, numpy, gossipd
 root = pathlib.Path(__file__).parent
 if (root / "a/filler0").exists():
     (root / "restarted").touch()
@@ -101,7 +101,7 @@ while peer.round < 2:
 with contextlib.suppress(OSError):  # leave no room for a new file
     for number in range(100):
         (root / f"a/filler{number}").touch()
-raise SystemExit(1)
+os._exit(1)
 """
 
 
