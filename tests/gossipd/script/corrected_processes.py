@@ -61,7 +61,8 @@ def count_collectives(layers, ranks):
 
 distributed.init_process_group("gloo")
 both = current_ranks()
-assert count_collectives(8, both) == count_collectives(80, both) == 8
+# Eight are for tensors, two for a shared message, and one for the size of gathered answers.
+assert count_collectives(8, both) == count_collectives(80, both) == 11
 expected_weights, expected_mean = train("alone", Ranks())
 kinds = ["ddp", "zero"]
 if torch.__version__ >= "2.7":  # FSDP2 of PyTorch 2.6 does not run on the CPU
