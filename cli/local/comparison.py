@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import shutil
 import subprocess
 import sys
 import threading
@@ -23,6 +24,7 @@ from cli.local import comparison_report
 from cli.local.daemons import PeerFailed, end_process, interrupt_on_sigterm
 from cli.local.run import check_outputs
 from cli.local.scripts import Script
+from cli.script_command import is_python, is_script
 from gossipd.client import TIMED_OUT, ControlError
 from gossipd.launch import module_command
 from gossipd.printable import printable
@@ -32,6 +34,7 @@ from learner.job.defaults import as_submitted
 from learner.job.settings import Job
 from learner.protocol.comparison import PROGRAM, WAYS, Progress, Request, Result
 from learner.protocol.libraries import NO_TORCH, lacks_torch
+from learner.sandbox.file_changes import CannotWatch, watched
 from learner.schema import Problem, SchemaError
 
 IN_EXPERIMENT = "an experiment can have attackers and keep models: gossipd manual laboratory"
@@ -56,21 +59,22 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         hint = "for a built-in model, write an experiment with `kinds`: gossipd manual laboratory"
         raise mistake("--compare", "needs a training script", hint)
 
-    # `is_shown` means that the user has named the script directly. Otherwise it comes from --train,
-    # which must be `python FILE.py …`, because the laboratory runs the file with its own Python.
-    if script.is_shown:
+    # The laboratory runs the file itself, so it needs the interpreter and the file apart.
+    program, *words = script.command
+    if is_script(arguments.job):
         file = str(arguments.job)
         words = arguments.arguments
-    else:
-        program, *words = script.command
-        if not (Path(program).name.startswith("python") and words and words[0].endswith(".py")):
-            hint = "write --train 'python train.py'"
-            raise mistake("--train", "--compare needs a Python script, with one process", hint)
-        # The parent of a bare `python` is Path().
-        if Path(program).parent not in (Path(), Path(sys.executable).parent):
-            finding = f"--compare runs the script with gossipd's Python, {sys.executable}"
-            raise mistake("--train", finding, "install gossipd in the script's environment")
+    elif is_python(program) and words and words[0].endswith(".py"):
         file = words.pop(0)
+    else:
+        finding = "--compare needs a Python script, with one process"
+        if arguments.train:
+            raise mistake("--train", finding, "write --train 'python train.py'")
+        raise mistake(program, finding, f"write {program} train.py")
+    if arguments.train and Path(program).name == program:  # without a path, it is gossipd's own
+        program = sys.executable
+    if (python := shutil.which(program)) is None:
+        raise mistake(program, "there is no such program", "check the path")
     partition = replace(job.partition, parts=arguments.peers or job.partition.parts)
     return Request(
         file=file,
@@ -80,6 +84,7 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         seeds=arguments.seeds or (job.seed,),
         uplink_mbit=arguments.uplink or 0.0,
         wants_curves=arguments.png is not None,
+        python=str(Path(python).absolute()),  # not resolved: that would leave its environment
     )
 
 
@@ -102,7 +107,7 @@ def run_comparison(
     try:
         check_outputs(png, export=None)
         with display.open_display("gossipd local") as screen:
-            for event in _events(request, limit_s):
+            for event in _events(request, files, limit_s):
                 if isinstance(event, Result):
                     results.append(event)
                 elif not as_json:
@@ -136,17 +141,38 @@ def run_comparison(
     return code
 
 
-def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Result]:
+@contextlib.contextmanager
+def _laboratory(files: ComparisonFiles) -> Iterator[subprocess.Popen[bytes]]:
+    """Start the laboratory so that the user's files are safe, and end it after the block."""
+
+    def start() -> subprocess.Popen[bytes]:
+        # A child of the kind APART does not get the terminal's Ctrl-C, so this process ends it.
+        return processes.start(
+            module_command(PROGRAM),
+            processes.Kind.APART,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        )
+
+    with contextlib.ExitStack() as stack:
+        try:
+            process = stack.enter_context(watched(start, files.before_change))
+        except CannotWatch:
+            if warning := files.keep_copies():
+                print(f"warning: {printable(warning)}", file=sys.stderr)
+            process = start()
+        stack.enter_context(process)
+        stack.callback(end_process, process)
+        processes.end_with_this_process(process.pid)
+        yield process
+
+
+def _events(
+    request: Request, files: ComparisonFiles, limit_s: float | None
+) -> Iterator[Progress | Result]:
     """Start the laboratory, and yield what it reports. Raises PeerFailed, ControlError."""
     if lacks_torch():
         raise PeerFailed(NO_TORCH)
-    # A child of the kind APART does not get the terminal's Ctrl-C, so this process ends it.
-    process = processes.start(
-        module_command(PROGRAM), processes.Kind.APART, stdin=subprocess.PIPE, stdout=subprocess.PIPE
-    )
-    processes.end_with_this_process(process.pid)
-    assert process.stdin is not None
-    assert process.stdout is not None
     # Set if the time limit has ended the laboratory, to tell that from a crash.
     is_too_late = threading.Event()
 
@@ -155,8 +181,9 @@ def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Resu
         process.terminate()
 
     with contextlib.ExitStack() as stack:
-        stack.enter_context(process)
-        stack.callback(end_process, process)
+        process = stack.enter_context(_laboratory(files))
+        assert process.stdin is not None
+        assert process.stdout is not None
         if limit_s is not None:
             timer = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), end_at_limit)
             timer.start()
