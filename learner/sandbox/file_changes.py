@@ -9,7 +9,9 @@ Rules kept here:
 - a filter belongs to the thread that installs it, and to all that this thread starts. So a thread
   of its own starts the child, and the rest of this process stays unwatched;
 - an `open` that only reads is not held;
-- every held call is answered. When the listener is closed, such calls fail, and change nothing.
+- every held call is answered. When the listener is closed, such calls fail, and change nothing;
+- a call whose path cannot be read goes on unprepared. So a trial first shows that paths can be read
+  on this system.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ import platform
 import re
 import select
 import struct
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -103,7 +106,9 @@ AT_FDCWD = -100
 MAX_PATH_BYTES = 4096
 # These lead elsewhere for each process, and to files that are open already.
 OWN_PATHS = ("/proc/", "/dev/fd/", "/dev/std")
-PTRACE_SCOPE = Path("/proc/sys/kernel/yama/ptrace_scope")  # from 2 on, a child cannot be read
+TRIAL = (sys.executable, "-I", "-S", "-c", f"open({os.devnull!r}, 'w').close()")
+NVIDIA_DRIVER = Path("/proc/driver/nvidia")
+CUDA_DEVICE = Path("/dev/nvidia-uvm")
 
 
 class CannotWatch(Exception):
@@ -117,8 +122,16 @@ def watched(start: Callable[[], Child], prepare: Prepare) -> Iterator[Child]:
 
     Raises CannotWatch before it has called `start`.
     """
-    if not (seccomp.is_available() and _kernel() >= CONTINUE_SINCE and _may_read_children()):
+    has_listeners = seccomp.is_available() and _kernel() >= CONTINUE_SINCE
+    if not has_listeners or _cuda_needs_rights() or not _sees_changes():
         raise CannotWatch
+    with _listening(start, prepare) as child:
+        yield child
+
+
+@contextlib.contextmanager
+def _listening(start: Callable[[], Child], prepare: Prepare) -> Iterator[Child]:
+    """Like `watched`, without its checks of the system."""
     with contextlib.ExitStack() as stack:
         with ThreadPoolExecutor(1) as filtered:
             try:
@@ -138,8 +151,24 @@ def _kernel() -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", platform.release())[:2]))
 
 
-def _may_read_children() -> bool:
-    return not PTRACE_SCOPE.exists() or int(PTRACE_SCOPE.read_bytes()) < 2
+def _cuda_needs_rights() -> bool:
+    """Whether CUDA may have to run the setuid program nvidia-modprobe, which a filter forbids. It
+    does so to create its device, at its first use after a boot.
+    """
+    return NVIDIA_DRIVER.exists() and not CUDA_DEVICE.exists()
+
+
+def _sees_changes() -> bool:
+    """Try whether a child's change is seen. Yama, SELinux or a container's /proc may hide the
+    child's memory. Raises CannotWatch.
+    """
+    seen: list[Path] = []
+
+    def run_trial() -> int:
+        return subprocess.call(TRIAL, stderr=subprocess.DEVNULL)
+
+    with _listening(run_trial, lambda path, _: seen.append(path)) as exit_code:
+        return exit_code == 0 and Path(os.devnull) in seen
 
 
 def _number_of(numbers: Numbers) -> int | None:

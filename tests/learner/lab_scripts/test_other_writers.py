@@ -14,6 +14,7 @@ from gossipd.trial import changes, folders
 from gossipd.trial.changes import Change
 from gossipd.trial.folders import ComparisonFiles, Mirrors
 from gossipd.trial.mirror import MAX_COPIED_BYTES, SMALL_BYTES, Mirror, files_in
+from learner.sandbox import file_changes
 from learner.sandbox.file_changes import CannotWatch, watched
 from tests.learner.lab_scripts.test_files import TRAIN, compare
 
@@ -89,6 +90,27 @@ def test_a_change_that_cannot_be_prepared_fails_and_this_process_is_not_watched(
     assert "No space left" in run_watched("cat file >&2; echo new > file", project, refuse)
     assert Path("file").read_text() == "mine"
     Path("file").write_text("changed here")
+
+
+@on_linux
+def test_a_system_that_hides_the_paths_is_not_trusted_to_watch(project, monkeypatch):
+    def forbidden(*_):
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(file_changes, "_read", forbidden)
+    with pytest.raises(CannotWatch):
+        run_watched("touch started", project, print)
+    assert not Path("started").exists()
+
+
+@on_linux
+def test_cuda_keeps_the_right_to_create_its_device(project, monkeypatch):
+    monkeypatch.setattr(file_changes, "NVIDIA_DRIVER", project)
+    monkeypatch.setattr(file_changes, "CUDA_DEVICE", project / "device")
+    with pytest.raises(CannotWatch):
+        run_watched("true", project, print)
+    Path("device").touch()
+    assert run_watched("true", project, print) == ""
 
 
 LIBRARIES = """
