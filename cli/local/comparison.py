@@ -29,6 +29,7 @@ from gossipd.client import TIMED_OUT, ControlError
 from gossipd.launch import module_command
 from gossipd.printable import printable
 from gossipd.system import processes
+from gossipd.system.output import print_or_drop
 from gossipd.trial.folders import NO_LINKS, ComparisonFiles
 from learner.job.defaults import as_submitted
 from learner.job.settings import Job
@@ -102,7 +103,7 @@ def run_comparison(
     # Without these, `root` is None, and all work in the user's folder.
     files = ComparisonFiles()
     if files.root is None:
-        print(f"warning: {NO_LINKS}", file=sys.stderr)
+        print_or_drop(sys.stderr, f"warning: {NO_LINKS}")
     request = replace(request, folder=str(files.root or ""))
     try:
         check_outputs(png, export=None)
@@ -159,7 +160,7 @@ def _laboratory(files: ComparisonFiles) -> Iterator[subprocess.Popen[bytes]]:
             process = stack.enter_context(watched(start, files.before_change))
         except CannotWatch:
             if warning := files.keep_copies():
-                print(f"warning: {printable(warning)}", file=sys.stderr)
+                print_or_drop(sys.stderr, f"warning: {printable(warning)}")
             process = start()
         stack.enter_context(process)
         stack.callback(end_process, process)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from cli.tables import percent
 from gossipd.printable import unescaped
+from gossipd.system.output import print_or_drop, write_or_drop
 
 if TYPE_CHECKING:
     from gossipd.api.training import TrainProgress
@@ -39,7 +40,7 @@ class Progress:
         """Print a line that is not erased later, with the time since the start."""
         if not self._quiet:
             self.erase()
-            print(f"[{time.monotonic() - self._began:5.1f} s] {text}", flush=True)
+            print_or_drop(sys.stdout, f"[{time.monotonic() - self._began:5.1f} s] {text}")
 
     def show(self, trainings: Sequence[TrainProgress]) -> None:
         """Show the round of the slowest peer, and the mean accuracy. `trainings` has each peer's
@@ -60,7 +61,7 @@ class Progress:
             self.erase()
             # A line that wraps could not be erased.
             line = f"[{bar:.<{BAR_WIDTH}}] {text}"[: shutil.get_terminal_size().columns - 1]
-            print(line, end="", flush=True)
+            write_or_drop(sys.stdout, line)
         elif (due := PLAIN_LINES * done // self._rounds) > self._plain_lines:
             self._plain_lines = due
             self.say(text)
@@ -68,4 +69,4 @@ class Progress:
     def erase(self) -> None:
         """Remove the bar, so that other text can follow."""
         if self._in_place:
-            print(ERASE_LINE, end="", file=unescaped(sys.stdout), flush=True)
+            write_or_drop(unescaped(sys.stdout), ERASE_LINE)

@@ -46,6 +46,7 @@ from gossipd.installing import install_command
 from gossipd.printable import printable, unescaped
 from gossipd.system.files import remove_tree
 from gossipd.system.names import is_name, portable
+from gossipd.system.output import write_or_drop
 from learner.job.byzantine.attacks import parse_attack, why_cannot_act
 from learner.job.defaults import as_submitted
 from learner.job.edges import peer_names
@@ -267,7 +268,7 @@ class ProgressLine:
     def show(self, text: str) -> None:
         """Replace the line by this text."""
         if self.shown:
-            print(f"\r\x1b[K{printable(text)}", end="", file=unescaped(sys.stderr), flush=True)
+            write_or_drop(unescaped(sys.stderr), f"\r\x1b[K{printable(text)}")
 
     def clear(self) -> None:
         """Remove the line."""

@@ -22,6 +22,7 @@ from gossipd.printable import printable
 from gossipd.script.runs.config_values import FRESH, SET
 from gossipd.script_path import script_path_variables
 from gossipd.system import processes
+from gossipd.system.output import print_or_drop
 from gossipd.trial.folders import shared_files_note
 from gossipd.trial.writes import WRITES, WRITES_LOG
 
@@ -123,7 +124,7 @@ def running_scripts(
 def _name_shared_files(daemons: Sequence[LocalPeer]) -> None:
     """Warn of files that several scripts have written. Each logs its writes in WRITES_LOG."""
     if note := shared_files_note(daemon.data_dir / WRITES_LOG for daemon in daemons):
-        print(f"gossipd local: {printable(note)}", file=sys.stderr)
+        print_or_drop(sys.stderr, f"gossipd local: {printable(note)}")
 
 
 def _end(process: subprocess.Popen[bytes], tree: processes.ProcessTree) -> None:

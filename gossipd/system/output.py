@@ -7,6 +7,8 @@ import io
 import os
 from typing import TextIO
 
+from gossipd.printable import printable_lines, unescaped
+
 
 def write_or_drop(stream: TextIO | None, text: str) -> None:
     """Write text at once. Drop it if the disk is full, or the stream or its reader is gone.
@@ -26,3 +28,8 @@ def write_or_drop(stream: TextIO | None, text: str) -> None:
         else:
             stream.write(text)
             stream.flush()
+
+
+def print_or_drop(stream: TextIO | None, line: str) -> None:
+    """Like `write_or_drop`, for a line of a command whose output is escaped (`escape_output`)."""
+    write_or_drop(stream and unescaped(stream), f"{printable_lines(line)}\n")

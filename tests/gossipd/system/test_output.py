@@ -42,6 +42,21 @@ def test_a_launcher_goes_on_and_succeeds():
     assert (done.stdout, done.returncode) == ("ended\n", 0)
 
 
+@needs_full
+@pytest.mark.parametrize(
+    "speaker",
+    [
+        "from cli.local.progress import Progress; Progress(1, quiet=False).say('news')",
+        "from cli.local.run import ProgressLine; ProgressLine(shown=True).show('news')",
+        "from cli.local import scripts; scripts.shared_files_note = lambda logs: 'news'\n"
+        "scripts._name_shared_files([])",
+    ],
+)
+def test_a_trial_goes_on_and_succeeds(speaker):
+    escaping = "from gossipd.printable import escape_output; escape_output()"
+    assert run(f"os.dup2({FULL}, 1); os.dup2(1, 2)\n{escaping}\n{speaker}").returncode == 0
+
+
 def test_a_message_follows_the_scripts_own_text_and_fits_its_encoding():
     done = run(
         "from gossipd.script.terminal import say\n"
