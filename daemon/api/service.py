@@ -74,6 +74,7 @@ class ControlApi:
         """Open the Unix socket, and the TCP port if one is configured."""
         await trio.to_thread.run_sync(self._transfers.delete_leftovers)
         self._nursery.start_soon(self._refusals.keep_writing, config.data_dir)
+        self._nursery.start_soon(self._auditor.keep_writing)
         # The imported function `serve` runs one HTTP listener in a task, and reports its address.
         # The Unix socket gets an empty `Access`, which asks for no token.
         unix = f"unix:{config.control_socket}"

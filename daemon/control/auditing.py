@@ -9,7 +9,7 @@ Rules kept here:
   so;
 - a call that cannot be recorded is refused, unless it stops something or frees disk space
   (`Audit.is_always_possible`). On a full disk, an export's entry waits in memory instead, and is
-  written before the next entry;
+  written as soon as there is room, before any later call's;
 - a read-only call is recorded after it has run, because only its reply shows whether it has
   results. The entry is written before that reply is sent. If that entry cannot be written, the
   caller still gets the results, and the daemon's log says so;
@@ -65,6 +65,7 @@ REPEATS_S = 3600.0
 RETRY_S = 60.0
 NO_ENTRY = 0  # in place of an entry's number: nothing was written
 MAX_WAITING = 100  # entries that wait for room on the disk. Overflow rule: the call is refused
+WAITING_POLL_S = 5.0  # between two attempts to write them
 
 # The arguments of `audit.append`: the caller, the action, the job and the details.
 NewEntry = tuple[str, str, str, Mapping[str, Any]]
@@ -153,6 +154,23 @@ class Auditor:
             if await self._append(action, job, {}, is_needed=False):
                 self._read_until[reading] = now + REPEATS_S
 
+    async def keep_writing(self) -> None:
+        """Write the waiting entries once the disk has room, and try a last time when cancelled."""
+        try:
+            while True:
+                await trio.sleep(WAITING_POLL_S)
+                await self._try_waiting()
+        finally:
+            with trio.CancelScope(shield=True):
+                await self._try_waiting()
+            if self._waiting:
+                log.error("the audit log cannot be written, so it lacks: %s", self._waiting)
+
+    async def _try_waiting(self) -> None:
+        if self._waiting:
+            with contextlib.suppress(OSError):
+                await trio.to_thread.run_sync(self._write_waiting, limiter=_writer())
+
     async def _append(
         self,
         action: str,
@@ -188,10 +206,13 @@ class Auditor:
 
     def _write(self, entry: NewEntry) -> int:
         """Write the waiting entries, and then this one. Returns its number. Raises OSError."""
+        self._write_waiting()
+        return audit.append(self.data_dir, *entry)
+
+    def _write_waiting(self) -> None:
         while self._waiting:
             audit.append(self.data_dir, *self._waiting[0])
             del self._waiting[0]
-        return audit.append(self.data_dir, *entry)
 
 
 _WRITER = trio.lowlevel.RunVar[trio.CapacityLimiter]("audit log")

@@ -206,3 +206,24 @@ async def test_on_a_full_disk_few_exports_go_on_and_their_entries_wait(tmp_path,
     await call("node.stop")
     actions = [entry["action"] for entry in audit.read(tmp_path)[0]]
     assert actions == ["model.export", "model.export_folder", "node.stop"]
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+async def test_a_waiting_entry_needs_no_further_call(tmp_path, monkeypatch, is_stopped):
+    auditor = Auditor(tmp_path)
+
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as full:
+        full.setattr(audit, "append", fail)
+        async with auditor.recorded("export", "", {}, methods.declared()["model.export"].audit):
+            pass
+    monkeypatch.setattr("daemon.control.auditing.WAITING_POLL_S", 3600 if is_stopped else 0.001)
+    with trio.fail_after(30):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(auditor.keep_writing)
+            while not (is_stopped or (tmp_path / audit.FILE).exists()):  # noqa: ASYNC110
+                await trio.sleep(0.001)
+            nursery.cancel_scope.cancel()
+    assert [entry["action"] for entry in audit.read(tmp_path)[0]] == ["export"]
