@@ -156,7 +156,9 @@ def compare(
     fitted.notes += far_shares(fitted)
     if fitted.problems:
         report.fits = False
-        _add_problems(report, fitted.problems, own)
+        said = report.findings()  # a second header is among them
+        unsaid = [problem for problem in fitted.problems if problem.message not in said]
+        _add_problems(report, unsaid, own)
     else:
         try:
             usable = samples(fitted)

@@ -129,8 +129,9 @@ def matching_view(source: str, table: Table, job: Job, own: OwnTable, proposal: 
 
     if fitted.problems:
         usable_rows = 0
-        misfits = dict.fromkeys(problem.column for problem in fitted.problems)
-        summary = f"These columns do not fit yet: {', '.join(misfits)}."
+        summary = "These data do not fit yet."
+        if misfits := [problem.column for problem in fitted.problems if problem.column]:
+            summary = f"These columns do not fit yet: {', '.join(dict.fromkeys(misfits))}."
     else:
         outcomes = [values for name, values in fitted.values.items() if columns[name].predict]
         usable_rows = len(table) - int(numpy.isnan(outcomes).any(axis=0).sum())

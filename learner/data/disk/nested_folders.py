@@ -6,10 +6,14 @@
 Names play no part, since the outer folders may as well be sites or years. But real classes can
 hold the same folders too, as in cat/front and dog/front. So this only gives a question, and
 changes nothing in how a folder is read.
+
+One exception: a test set without labels has no inner folders to compare. Then the only evidence is
+that the one outer folder which has some is called like a training set.
 """
 
 from __future__ import annotations
 
+import re
 import unicodedata
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -19,6 +23,7 @@ from pathlib import Path
 from gossipd.messages import Message, Remedy
 
 MIN_CLASSES = 2  # one inner folder, such as cat/images and dog/images, cannot be the classes
+TRAINING_SET = re.compile(r"train(ing)?(set|data|images)?")  # after `_key`
 MAX_NAMED = 5  # folders in a message
 MOVE = (
     "move the pictures into one folder for each class, or put these below two folders that are"
@@ -33,11 +38,18 @@ class Nesting:
     outer: list[str]
     inner: list[str]
 
+    @property
+    def _finding(self) -> str:
+        if len(self.outer) == 1:
+            return f"the folder {self.outer[0]} is read as a class, but holds several folders"
+        return (
+            f"the folders {_listed(self.outer)} are read as the classes, but hold the same folders"
+        )
+
     def question(self) -> Message:
         """Ask an owner who drafts a job which folders are the classes."""
         return Message(
-            f"the folders {_listed(self.outer)} are read as the classes, but hold the same folders:"
-            f" {_listed(self.inner)}",
+            f"{self._finding}: {_listed(self.inner)}",
             f"if those are the classes, {MOVE}",
             Remedy(
                 "if the outer folders are the classes, name them with gossipd init --classes",
@@ -49,10 +61,7 @@ class Nesting:
     def note(self) -> Message:
         """Word it for a job that lists no classes. A note goes into the log, so it does not name
         the inner folders, which may be patients."""
-        return Message(
-            f"the folders {_listed(self.outer)} are read as the classes, but hold the same folders",
-            f"if those are the classes, {MOVE}",
-        )
+        return Message(self._finding, f"if those are the classes, {MOVE}")
 
     def refusal(self) -> Message:
         """Word it for an owner whose inner folders are the job's classes."""
@@ -72,6 +81,9 @@ def find_nesting(
         for outer, files in by_class.items():
             if outer not in confirmed:
                 inner_by_outer[outer] |= _inner_folders(files, len(split_folder.parts) + 1)
+    divided = [outer for outer, inner in inner_by_outer.items() if inner]
+    if len(divided) == 1 and TRAINING_SET.fullmatch(_key(divided[0])):
+        return Nesting(divided, sorted(inner_by_outer[divided[0]]))
     holders = Counter(key for inner in inner_by_outer.values() for key in set(map(_key, inner)))
     shared_by_outer = {}
     for outer, inner in inner_by_outer.items():

@@ -38,6 +38,7 @@ from learner.data.tables.converting import Problem
 from learner.data.tables.files.cells import Mask
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import NO_NAME, Table
+from learner.data.tables.files.second_headers import second_headers_in
 from learner.data.tables.matched_columns import read_column, read_group, read_time
 from learner.data.tables.own_codes import (
     as_meant,
@@ -147,6 +148,9 @@ def fit(
     _complete_account(fitted, present, rows_without_time)
     if can_ask:
         fitted.problems += fitted.questions
+        for note in second_headers_in(table.notes):
+            if note.is_clear:
+                fitted.problems.insert(0, Problem("", note.message, reasons.UNCLEAR))
     elif is_split:
         for question in fitted.questions:
             fitted.note(question.column, question.message)

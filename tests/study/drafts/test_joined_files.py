@@ -7,8 +7,10 @@ from PIL import Image
 
 from benchmarks.tables.variants import workbook
 from gossipd.inputs.preparation import NEWEST, REDUCED
+from gossipd.inputs.proposal import Proposal
 from gossipd_study.drafts.check import check
 from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.drafts.proposals.match_view import matching_view
 from learner.data.dataset import load_job
 from learner.data.disk import folders
 from learner.data.tables.files import sizes
@@ -117,6 +119,21 @@ def test_a_stored_job_reads_the_same_rows_and_says_so(preparation):
         load_job(job, "", "")
 
 
+def test_a_partners_table_with_swapped_columns_does_not_fit_when_it_is_checked():
+    names = ["ward", "referrer", "outcome"]
+    rows = [[f"w{n % 4}", f"w{n % 5}", "home" if n % 3 else "transfer"] for n in range(300)]
+    write([names, *rows])
+    job, _ = drafted()
+    write([names, ["referrer", "ward", "outcome"], *rows])
+    fits, text = checked(job=job)
+    assert not fits
+    assert text.count("another order (line 2)") == 1
+    view = matching_view("csv:ward", read("ward"), job, OwnTable(), Proposal())
+    assert not view["fits"]
+    assert "another order (line 2)" in view["problems"][0]
+    assert view["summary"] == "These data do not fit yet."
+
+
 @pytest.mark.parametrize(
     "lines",
     [
@@ -170,6 +187,14 @@ def test_folders_that_hold_the_same_folders_are_asked_about(tmp_path, paths, out
     assert question.lower() in checked("folder:leaves")[1].lower()
 
 
+@pytest.mark.parametrize(("training", "flat"), [("Training", "Testing"), ("train_set", "new")])
+def test_so_is_a_training_set_beside_pictures_without_labels(tmp_path, training, flat):
+    pictures(tmp_path, [*below(training), flat])
+    question = f"the folder {training} is read as a class, but holds several folders: blight"
+    assert question in drafted("folder:leaves", ())[1]
+    assert question in checked("folder:leaves")[1]
+
+
 def test_the_owner_confirms_such_classes_by_naming_them(tmp_path):
     pictures(tmp_path, below("cat", "dog", inner=("front", "side")))
     job, said = drafted("folder:leaves", (), classes=["cat", "dog"])
@@ -182,6 +207,8 @@ def test_the_owner_confirms_such_classes_by_naming_them(tmp_path):
     [
         below("train", "test"),
         below("cat", "dog", inner=["images"]),
+        [*below("ill", inner="abcde"), "well"],
+        [*below("train", inner="ab"), *below("bus", inner="cd"), "car"],
         [*below("ill", inner="abcde"), *below("well", inner="defgh")],
     ],
 )

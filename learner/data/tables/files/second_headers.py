@@ -6,7 +6,8 @@
     0.9,64,home
 
 An exact copy of the header is harmless, and `reading` leaves it out. Any other second header only
-gets a note here, because stored jobs must keep their rows. Drafts stop if the note `is_clear`.
+gets a note here, because stored jobs must keep their rows. Drafts and checks stop if the note
+`is_clear`.
 
 Rules kept here:
 - a second header has most of the names, in any order and spelling. It is clear if it has all;
