@@ -138,9 +138,8 @@ def _become_owner(start: Start, *, needs_new_python: bool) -> None:
         os.dup2(log.fileno(), sys.stderr.fileno())
     os.chdir(start.directory)
     if needs_new_python or _is_bad_fork():
-        processes.replace_process(
-            start.command(sys.executable), start.environment
-        )  # does not return
+        command = start.command(sys.executable)
+        processes.replace_process(command, start.environment)  # does not return
     os.environ.update(start.environment)
     # Watch which files the script writes. A new interpreter begins that when it imports `gossipd`.
     writes.watch()
