@@ -165,7 +165,8 @@ def _sees_changes() -> bool:
     seen: list[Path] = []
 
     def run_trial() -> int:
-        return subprocess.call(TRIAL, stderr=subprocess.DEVNULL)
+        # Not DEVNULL: this thread would open it, and that would be seen in place of the child.
+        return subprocess.run(TRIAL, capture_output=True).returncode
 
     with _listening(run_trial, lambda path, _: seen.append(path)) as exit_code:
         return exit_code == 0 and Path(os.devnull) in seen

@@ -94,10 +94,14 @@ def test_a_change_that_cannot_be_prepared_fails_and_this_process_is_not_watched(
 
 @on_linux
 def test_a_system_that_hides_the_paths_is_not_trusted_to_watch(project, monkeypatch):
-    def forbidden(*_):
-        raise PermissionError(errno.EACCES, "Permission denied")
+    read = file_changes._read
 
-    monkeypatch.setattr(file_changes, "_read", forbidden)
+    def read_only_own(thread, address, size):
+        if not Path(f"/proc/self/task/{thread}").exists():
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return read(thread, address, size)
+
+    monkeypatch.setattr(file_changes, "_read", read_only_own)
     with pytest.raises(CannotWatch):
         run_watched("touch started", project, print)
     assert not Path("started").exists()
