@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import Any
 
 HIDDEN = "(hidden)"
-PLACEHOLDERS = ("", "none", "null", "true", "false", "yes", "no", "auto")
+PLACEHOLDERS = ("", "none", "null", "true", "false", "yes", "no", "auto", "empty", "dummy")
 
 # The patterns for keys are for snake case. These keys name a credential, whatever it looks like.
 SECRET_KEY = re.compile(
@@ -41,17 +41,34 @@ ACCESS_KEY = re.compile(
 )
 # These keys are often harmless, as `pad_token` and `label_key` are. A random text is doubtful.
 AMBIGUOUS_KEY = re.compile(r"(^|_)(token|key|secret|auth|credentials?|pass|pwd|pat)(_|$)")
+# These keys often name a credential, whose text need not look random. Any text is doubtful.
+LOGIN_KEY = re.compile(r"(^|_)(pw|pin|passcode|login|cookies?|webhook)$")
+# These keys say that a random text identifies something, as a commit's hash does.
+IDENTIFYING_KEY = re.compile(
+    r"(^|_)(rev|revision|commit|ref|version|sha|md5|hash|digest|checksum|fingerprint|etag|git"
+    r"|id|uuid|run|checkpoint|ckpt|snapshot)\d*(_|$)"
+)
 
 # At least 16 characters, with a letter after a digit in two places.
 RANDOM_TEXT = re.compile(r"^(?=\S{16})(\S*?\d[A-Za-z]){2}")
+# A part of a name such as "Llama-3.2-1B-Instruct-4bit": a word, or a number with its unit.
+NAME_PART = re.compile(r"[A-Za-z]+\d*|\d+[A-Za-z]{0,3}")
+WORD = re.compile(r"[A-Z]?[a-z]{4,}")
+UNBROKEN_TEXT = re.compile(r"[A-Za-z0-9]{20,}")
+HEX_TEXT = re.compile(r"[0-9a-f]+|[0-9A-F]+")
+SYLLABLE = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+")
+# Random letters and digits have 1.9 characters in a SYLLABLE, "EfficientNetV2B0ImageNet21k" 2.7.
+MAX_RANDOM_SYLLABLE = 2.5
+MIN_PIN = 1000  # a PIN has at least four digits
 # A path, or a reference to an environment variable.
 POINTING_TEXT = re.compile(r"(~|\.{1,2})?(/[\w.-]+){2,}/?|\$\{\w+\}")
 # Texts that are credentials under any key.
 SECRET_TEXT = re.compile(
     r"""
-    \b(hf|gh[pousr]|github_pat)_[A-Za-z0-9]{20}  # Hugging Face, GitHub
+    \b(hf|gh[pousr]|github_pat|gsk)_[A-Za-z0-9]{20}  # Hugging Face, GitHub, Groq
     | \bsk-(?=[\w-]{32})(?=\S*\d)[\w-]*[A-Za-z0-9]{20}  # OpenAI and others
     | \b(glpat|xox[abp])-[\w-]{20}  # GitLab, Slack
+    | \bhooks\.slack\.com/services/\w+/\w+/\w
     | \b(AKIA|ASIA)[A-Z0-9]{16}\b | \bAIza[\w-]{35}  # AWS, Google
     | \beyJ[\w-]+\.eyJ | \bBearer\ \S{16}  # HTTP
     | ://[^/\s:]*:[^/\s]+@  # a URL with a password
@@ -73,21 +90,49 @@ def is_credential(key: str, value: object) -> bool:
     if name.endswith(POINTING_ENDS) or DESCRIBING_KEY.search(name):
         return False
     if RANDOM_TEXT.search(value):
-        return bool(SECRET_KEY.search(name) or ACCESS_KEY.fullmatch(name))
+        is_access_token = bool(ACCESS_KEY.fullmatch(name)) and not _is_name(value)
+        return is_access_token or bool(SECRET_KEY.search(name))
     return bool(SECRET_KEY.search(name)) and not POINTING_TEXT.fullmatch(value)
 
 
 def is_doubtful(key: str, value: object) -> bool:
     """Whether a value of a config only might be a credential, which its owner has to say."""
+    name = _snake_case(key)
+    names_secret = bool(SECRET_KEY.search(name) or LOGIN_KEY.search(name))
+    if isinstance(value, int):
+        return names_secret and value >= MIN_PIN and not DESCRIBING_KEY.search(name)
     if not isinstance(value, str) or value.lower() in PLACEHOLDERS or is_credential(key, value):
         return False
     if DOUBTFUL_TEXT.search(value):
         return True
-    name = _snake_case(key)
     if name.endswith(POINTING_ENDS):
         return False
-    is_random = RANDOM_TEXT.search(value)
-    return bool(SECRET_KEY.search(name) or (is_random and AMBIGUOUS_KEY.search(name)))
+    if names_secret or (RANDOM_TEXT.search(value) and AMBIGUOUS_KEY.search(name)):
+        return True
+    return _has_generated_part(value) and not IDENTIFYING_KEY.search(name)
+
+
+def _is_name(text: str) -> bool:
+    """Whether a text has only words and numbers between its separators, as a model's name has."""
+    parts = re.split(r"[-_./]", text)
+    words = [part for part in parts if WORD.match(part)]
+    return len(words) >= 2 and all(NAME_PART.fullmatch(part) for part in parts)
+
+
+def _has_generated_part(text: str) -> bool:
+    """Whether a text has a long part that a machine seems to have drawn, as most tokens do."""
+    if POINTING_TEXT.fullmatch(text):
+        return False
+    # As in "org/model@5d0f…", "snapshots/5d0f…" and "sha256:5d0f…".
+    hex_is_hash = bool(re.search(r"[/@]|^(sha\d*|md5):", text))
+    for part in UNBROKEN_TEXT.findall(text):
+        if HEX_TEXT.fullmatch(part):
+            is_generated = not hex_is_hash and not part.isdigit()
+        else:
+            is_generated = len(part) / len(SYLLABLE.findall(part)) < MAX_RANDOM_SYLLABLE
+        if is_generated:
+            return True
+    return False
 
 
 def _snake_case(key: str) -> str:

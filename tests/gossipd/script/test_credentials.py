@@ -18,6 +18,11 @@ RANDOM = "a1B2" * 9
         ("aws_secret_access_key", f"/{RANDOM}/{RANDOM}"),
         ("storage", "postgresql://optuna:swordfish@db/trials"),
         ("url", "https://example.org/data?token=abc"),
+        ("hook", f"https://hooks.slack.com/services/T0MADEUP/B0MADEUP/{RANDOM}"),
+        ("groq", f"gsk_{RANDOM}"),
+        ("token", "3f2b8c1e-9a4d-4e7b-8c2a-1d5e6f7a8b00"),
+        *((key, "correct_horse_48") for key in ("secret_key", "api_key")),
+        ("api_key", "Llama-3.2-1B-Instruct-4bit"),
     ],
 )
 def test_a_credential_is_recognized_and_not_named(key, value):
@@ -42,6 +47,14 @@ def test_a_credential_is_recognized_and_not_named(key, value):
         ("hf_token", "${HF_TOKEN}"),
         ("voice", "sk-SK-ViktoriaNeural-v2-large"),
         ("pooling", "token=cls"),
+        ("token", "Llama-3.2-1B-Instruct-4bit"),
+        ("pin_password", 48151623),
+        ("redcap", "A1B2C3D4E5F60718293A4B5C6D7E8F90"),
+        ("wandb", "9f8e7d6c5b4a39281706f5e4d3c2b1a098765433"),
+        ("db_pw", "Sommer2024!x"),
+        ("login", "bob:Sommer2024x"),
+        *((key, "sessionid=8f3kd92ls0a7x6c5v4b3n2m1") for key in ("cookie", "header")),
+        ("notify", "https://chat.example.org/hooks/Xy7Zq2Lm9Np4Rs6Tv8Wb1Cd3"),
     ],
 )
 def test_what_only_might_be_a_credential_is_doubtful_and_stays(key, value):
@@ -67,6 +80,16 @@ def test_what_only_might_be_a_credential_is_doubtful_and_stays(key, value):
         ("password_file", "/run/secrets/db"),
         ("model", "hf_hub:timm/resnet18.a1_in1k"),
         ("url", "https://example.org:8443/a@b"),
+        ("api_key", "EMPTY"),
+        ("use_api_key", True),
+        ("max_password_length", 4096),
+        ("seed", 48151623),
+        *((key, "0123456789abcdef" * 2) for key in ("git_commit", "dataSha256", "mlflow_run_id")),
+        *(("base", start + "0123456789abcdef" * 2) for start in ("org/net@", "runs/", "sha256:")),
+        ("trial", "3f2b8c1e-9a4d-4e7b-8c2a-1d5e6f7a8b9c"),
+        ("weights", "/scratch/Xy7Zq2Lm9Np4Rs6Tv8Wb1Cd3/model.pt"),
+        ("model", "EfficientNetV2B0ImageNet21k"),
+        ("model", "Qwen/Qwen2.5-0.5B-Instruct-GPTQ-Int4"),
     ],
 )
 def test_an_ordinary_value_is_none(key, value):
