@@ -72,6 +72,9 @@ OLD_LIMITS = (
     " files or reaching your other programs; restart the daemon before you approve."
 )
 REPEAT_KEYS = {"seed", "training.start"}  # the settings that a plain repeat changes
+MECHANISM = "privacy.mechanism"
+NOISE_KEYS = {"privacy.epsilon", "privacy.delta", "privacy.clip"}  # unused without a mechanism
+PRIVACY_OFF = "differential privacy is turned off"
 MAX_CHANGES = 12
 MAX_COLUMNS = 30
 BASE_RATE = (
@@ -384,6 +387,21 @@ def lacking(answer: ShownJob) -> str | None:
     return text
 
 
+def changes_by_key(answer: ShownJob) -> dict[str, str]:
+    """Return the changes since the last approval in words, by the key of each setting.
+
+    If differential privacy was turned off, that comes first, and its settings are left out: another
+    ε would read as weaker privacy, and not as none.
+    """
+    texts = answer.get("changes") or []
+    # An earlier release sends no `changed_keys`. The texts then serve as keys.
+    changes = dict(zip(answer.get("changed_keys") or texts, texts, strict=True))
+    if MECHANISM not in changes or answer["job"]["privacy"]["mechanism"] != "none":
+        return changes
+    others = {key: text for key, text in changes.items() if key not in {MECHANISM, *NOISE_KEYS}}
+    return {MECHANISM: PRIVACY_OFF, **others}
+
+
 def _changes_since_approval(answer: ShownJob) -> str | None:
     # `amendments` are a study's changes, already worded for an owner.
     if amendments := answer.get("amendments"):
@@ -392,11 +410,9 @@ def _changes_since_approval(answer: ShownJob) -> str | None:
     # Say nothing without an earlier approval, or if only the data have changed.
     if changes is None or (not changes and answer.get("data_change")):
         return None
-    if answer["job"].get("study", {}).get("sites"):
-        # In a study, leave out the settings that change whenever the job is repeated. An earlier
-        # release sends no `changed_keys`, so nothing is left out then.
-        keys = answer.get("changed_keys") or changes
-        changes = [text for key, text in zip(keys, changes, strict=True) if key not in REPEAT_KEYS]
+    # In a study, leave out the settings that change whenever the job is repeated.
+    left_out = REPEAT_KEYS if answer["job"].get("study", {}).get("sites") else set()
+    changes = [text for key, text in changes_by_key(answer).items() if key not in left_out]
     more = len(changes) - MAX_CHANGES
     shown = changes[:MAX_CHANGES]
     if more > 0:

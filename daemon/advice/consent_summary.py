@@ -22,6 +22,7 @@ from daemon.advice.consent import (
     ONLY_PARTNERS,
     REPEAT_KEYS,
     TRUST,
+    changes_by_key,
     lacking,
     on_threshold,
     open_threshold,
@@ -287,9 +288,7 @@ def _changes(answer: ShownJob) -> list[str]:
     # Say nothing without an earlier approval, or if only the data have changed.
     if changes is None or (not changes and answer.get("data_change")):
         return []
-    # Each change is a text that begins with its key, such as "study.sites: …". An earlier release
-    # sends no `changed_keys`; the texts then serve as keys.
-    change_by_key = dict(zip(answer.get("changed_keys") or changes, changes, strict=True))
+    change_by_key = changes_by_key(answer)
     # Changes of the sites get their own sentences below. `model.site_intercepts` follows from the
     # sites, so it is listed only if it has changed without them.
     listed_keys = [key for key in change_by_key if key not in SITE_KEYS | REPEAT_KEYS]

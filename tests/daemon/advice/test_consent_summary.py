@@ -104,6 +104,14 @@ def test_many_changes_do_not_hide_one_of_privacy(job):
     assert "and 8 more" in text
 
 
+def test_privacy_that_is_turned_off_does_not_read_as_another_epsilon(job):
+    keys = ["name", "privacy.epsilon", "privacy.mechanism"]
+    answer = shown(job, changed_keys=keys, changes=[f"{key}: 1 → 3" for key in keys])
+    expected = "differential privacy is turned off; name: 1 → 3"
+    assert f"last approval: {expected}." in in_short(answer)
+    assert f"you approved: {expected}'" in str(view_of(answer, 2))
+
+
 def test_an_invitation_names_the_extras_of_its_job(job):
     ticket = {"uses": 1, "addresses": [], "ticket": "T", "expires_at": 0}
     table = as_table(job)
