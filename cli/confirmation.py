@@ -8,20 +8,23 @@ Rules kept here:
 - with --shown, only that fingerprint is confirmed, and notes do not count;
 - a bare flag is refused if there are notes on its subject, and none has the current fingerprint.
   Without a note it confirms what is there, as unattended use needs;
+- a command that names no job may be meant for the last job that asked, so that note counts too;
 - a refusal shows nothing and changes no note, so repeating the command does not help;
-- a note ends with a confirmation, or after NOTE_S.
+- a note ends with a confirmation, also one that the daemon got from elsewhere, or after NOTE_S.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Any
 
 from cli.whole_files import written
 from gossipd.client import REFUSED, ControlError, Target
@@ -29,19 +32,24 @@ from gossipd.fingerprints import changed_meanwhile, differs, fingerprint
 from gossipd.system.folders import cache_folder
 from gossipd.system.private import make_private_folder
 
-# Long enough to sleep on a decision. One look must not stop an unattended command for good.
-NOTE_S = 24 * 3600
+# A guess: long enough to read a job. A look can hold up an unattended command for this long.
+NOTE_S = 3600
+OTHER_JOB = (
+    "nothing was confirmed, because you have just looked at another job; name the one that you"
+    " mean: gossipctl --job NAME …"
+)
 
 Subject = tuple[str, ...]  # a command, and what it is about
 
 
-def add_shown_flag(command: argparse.ArgumentParser, confirming_flags: str) -> None:
-    """Declare --shown for a command that has flags such as --yes."""
+def add_shown_flag(command: argparse.ArgumentParser, confirming_flags: str = "") -> None:
+    """Declare --shown for a command that confirms something, by itself or with these flags."""
+    condition = f"with {confirming_flags}: " if confirming_flags else ""
     command.add_argument(
         "--shown",
         metavar="FINGERPRINT",
         type=_not_empty,
-        help=f"with {confirming_flags}: refuse unless all is as when this fingerprint was shown",
+        help=f"{condition}refuse unless all is as when this fingerprint was shown",
     )
 
 
@@ -49,14 +57,6 @@ def _not_empty(text: str) -> str:
     if not text:  # as from a shell's variable that is not set
         raise argparse.ArgumentTypeError("give the fingerprint that the command has printed")
     return text
-
-
-def job_subjects(command: str, target: Target, name: str = "") -> list[Subject]:
-    """Return the subjects of a command about a daemon's job: the job as the user has named it, and
-    by its `name` if that is known. So a note also holds if the next command names it otherwise.
-    """
-    daemon = target.url or os.path.realpath(target.socket_path)
-    return [(command, daemon, job) for job in {target.job, name or target.job}]
 
 
 def shown_param(answer: Mapping[str, object]) -> dict[str, object]:
@@ -67,28 +67,48 @@ def shown_param(answer: Mapping[str, object]) -> dict[str, object]:
 
 
 @dataclass(frozen=True, slots=True)
+class _Note:
+    """What was shown. The first three fields are those of its `Confirmation`."""
+
+    fingerprint: str
+    job_id: str | None
+    last_confirmed: str
+    is_partial: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Confirmation:
     """Something that a command shows or confirms, as it is now."""
 
-    subjects: Sequence[Subject]
+    subjects: Sequence[Subject]  # a look is noted under each
     fingerprint: str
     what: str  # for a refusal, as in "the job"
     look_again: str  # the command that shows it
+    checked: Sequence[Subject] = ()  # whose notes bind a bare flag; by default the `subjects`
+    job_id: str | None = None  # None if it is about no job, or the daemon is too old to say
+    last_confirmed: str = ""  # what the daemon has last had confirmed, by any client
 
     @property
     def flag(self) -> str:
         """The flag that a suggested command must have."""
         return f"--shown {self.fingerprint}"
 
-    def note_shown(self) -> None:
-        """Remember that the user is shown this. Warns if that fails."""
+    def note_shown(self, *, is_partial: bool = False) -> None:
+        """Remember that the user is shown this. Warns if that fails.
+
+        A look at a part, such as a job's code, does not replace a look at the whole.
+        """
+        earlier = [note for note in self._read(self.subjects) if note.job_id == self.job_id]
+        if is_partial and not all(note.is_partial for note in earlier):
+            return
+        note = _Note(self.fingerprint, self.job_id, self.last_confirmed, is_partial)
         try:
             if not _notes_folder().is_absolute():
                 raise FileNotFoundError("this user has no home folder")
             make_private_folder(_notes_folder())
-            for note in self._notes():
-                with written(note) as file:
-                    file.write(self.fingerprint.encode())
+            for subject in self.subjects:
+                with written(_note_file(subject)) as file:
+                    file.write(json.dumps(asdict(note)).encode())
         except OSError as error:
             print(
                 f"ATTENTION: what is shown cannot be noted ({error}). To confirm it with a later"
@@ -98,26 +118,82 @@ class Confirmation:
 
     def check(self, shown: str | None) -> None:
         """Raise ControlError if the user was shown something else. `shown` is the flag's value."""
-        seen = [shown] if shown else self._noted()
+        if shown:
+            seen = [shown]
+        else:
+            notes = self._read(self.checked or self.subjects)
+            seen = [note.fingerprint for note in notes]
+            if notes and all(self._is_of_other_job(note) for note in notes):
+                raise ControlError(REFUSED, OTHER_JOB)
         if seen and all(differs(earlier, self.fingerprint) for earlier in seen):
             raise ControlError(REFUSED, changed_meanwhile(self.what, self.look_again))
 
     def note_confirmed(self) -> None:
         """Let the next bare flag confirm whatever is there by then."""
-        for note in self._notes():
-            with suppress(OSError):  # a note that stays can only cause a refusal
-                note.unlink()
+        for subject in self.subjects:
+            if not any(self._is_of_other_job(note) for note in self._read([subject])):
+                with suppress(OSError):  # a note that stays can only cause a refusal
+                    _note_file(subject).unlink()
 
-    def _notes(self) -> list[Path]:
-        return [_notes_folder() / fingerprint(*subject) for subject in self.subjects]
+    def _is_of_other_job(self, note: _Note) -> bool:
+        are_known = None not in (note.job_id, self.job_id)
+        return are_known and note.job_id != self.job_id
 
-    def _noted(self) -> list[str]:
-        noted = []
-        for note in self._notes():
-            with suppress(OSError):  # there is none, or `note_shown` has warned
-                if time.time() - note.stat().st_mtime < NOTE_S:
-                    noted.append(note.read_text("ascii", errors="replace"))
-        return noted
+    def _was_confirmed_since(self, note: _Note) -> bool:
+        # A withdrawal empties `last_confirmed`, which confirms nothing.
+        is_other = self.last_confirmed not in ("", note.last_confirmed)
+        return is_other and note.job_id == self.job_id
+
+    def _read(self, subjects: Sequence[Subject]) -> list[_Note]:
+        """Return the notes on these subjects that have not ended."""
+        notes = []
+        for file in map(_note_file, subjects):
+            try:
+                age_s = time.time() - file.stat().st_mtime
+                note = _Note(**json.loads(file.read_bytes()))
+            except (OSError, ValueError, TypeError):  # there is none, or `note_shown` has warned
+                continue
+            if age_s < NOTE_S and not self._was_confirmed_since(note):
+                notes.append(note)
+        return notes
+
+
+def job_confirmation(
+    command: str,
+    target: Target,
+    answer: Mapping[str, Any],
+    *,
+    current: str,
+    what: str,
+    look_again: str,
+    asks: bool = True,
+) -> Confirmation:
+    """Return the confirmation of a daemon's `answer` about one of its jobs.
+
+    `current` is its fingerprint, and `asks` whether it has anything to confirm now.
+    """
+    daemon = target.url or os.path.realpath(target.socket_path)
+    job_id = answer.get("job_id")
+    own: list[Subject]
+    if job_id is None:  # an older daemon: a new version can change the name
+        names = {target.job, answer.get("name") or target.job}
+        own = [(command, daemon, "name", name) for name in names]
+    else:
+        own = [(command, daemon, "id", job_id)]
+    with_last_asked = [*own, (command, daemon)]
+    return Confirmation(
+        with_last_asked if asks else own,
+        current,
+        what,
+        look_again,
+        checked=own if target.job else with_last_asked,
+        job_id=job_id,
+        last_confirmed=answer.get("approved_run", ""),
+    )
+
+
+def _note_file(subject: Subject) -> Path:
+    return _notes_folder() / fingerprint(*subject)
 
 
 def _notes_folder() -> Path:

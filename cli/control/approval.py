@@ -15,10 +15,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from cli.confirmation import Confirmation, job_subjects
+from cli.confirmation import Confirmation, job_confirmation
 from cli.control.command import SHORT, Arguments, chosen_run, present
 from cli.control.privacy import secure_sums
 from cli.printable import printable, printable_answer, printable_lines
@@ -101,9 +102,15 @@ def approve_command(target: Target) -> str:
 
 def confirmation_of(target: Target, answer: ShownJob) -> Confirmation:
     """Return what an approval of the job would confirm now."""
-    subjects = job_subjects("job approve", target, answer["job"].get("name", ""))
-    what = "the job, its members or your data"
-    return Confirmation(subjects, approval_fingerprint(answer), what, approve_command(target))
+    return job_confirmation(
+        "job approve",
+        target,
+        {"name": answer["job"].get("name", ""), **answer},
+        current=approval_fingerprint(answer),
+        what="the job, its members or your data",
+        look_again=approve_command(target),
+        asks=waits_for_owner(answer),
+    )
 
 
 def approve(target: Target, arguments: Arguments) -> None:
@@ -121,6 +128,13 @@ def approve(target: Target, arguments: Arguments) -> None:
     # version, so --later is useful there even if this run is approved already.
     extends_approval = flags.later and bool(answer["job"].get("experiment", {}).get("number"))
     if not (waits_for_owner(answer) or flags.least_records or extends_approval):
+        if flags.skips_question:
+            # An unattended command may come before the next version. It ends a look at this one.
+            with suppress(ControlError):
+                confirmation.check(flags.shown)
+                confirmation.note_confirmed()
+        elif flags.is_full and not arguments.json:
+            confirmation.note_shown()
         _say_nothing_to_approve(target, answer, flags, arguments)
         return
 
@@ -139,6 +153,9 @@ def approve(target: Target, arguments: Arguments) -> None:
         arguments,
     )
     confirmation.note_confirmed()
+    if flags.skips_question and not arguments.json:  # programs may compare the standard output
+        name = printable(answer["job"].get("name", ""))
+        print(f"this approval is for the job {name}, run {answer['run']}", file=sys.stderr)
 
     if with_further_change(target, answer):
         if flags.skips_question:
@@ -278,9 +295,10 @@ def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
 def show_code(target: Target, arguments: Arguments) -> None:
     """Run `gossipctl job code`: print the source code that comes with the job."""
     answer = call(target, "job.show", chosen_run(arguments))
-    brought = None if answer["job"] is None else answer.get("code")
-    if not brought:
+    if answer["job"] is None or not (brought := answer.get("code")):
         raise ControlError(REFUSED, "the job brings no code")
+    if not arguments.json and brought["text"] is not None:
+        confirmation_of(target, answer).note_shown(is_partial=True)
     present(lambda: brought, lambda _: _text_of(brought).removesuffix("\n"), arguments)
 
 

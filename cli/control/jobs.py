@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cli.confirmation import Confirmation, add_shown_flag, job_subjects, shown_param
+from cli.confirmation import Confirmation, add_shown_flag, job_confirmation, shown_param
 from cli.control.approval import YES, approve, confirmation_of, show_code
 from cli.control.catalogue import add_actions
 from cli.control.command import (
@@ -32,7 +32,6 @@ from cli.control.withdrawal import add_withdrawal_actions
 from cli.job_files import job_in
 from cli.printable import printable_answer
 from cli.tables import number, table
-from daemon.advice.consent import waits_for_owner
 from daemon.job_commands import text_with_job
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
 from gossipd.fingerprints import fingerprint
@@ -133,7 +132,7 @@ def _submit(target: Target, arguments: Arguments) -> None:
 def _show(target: Target, arguments: Arguments) -> None:
     answer = call(target, "job.show", chosen_run(arguments))
     # With --json, a program reads it, and not the owner.
-    if not arguments.json and answer["job"] is not None and waits_for_owner(answer):
+    if not arguments.json and answer["job"] is not None:
         confirmation_of(target, answer).note_shown()
     present(lambda: answer, partial(job, chosen=target.job), arguments)
 
@@ -187,7 +186,9 @@ def _share(target: Target, arguments: Arguments) -> None:
     who_gets_them = "Pooled, they go into the job, which also members outside a closed study get."
     question = "Send these rounded figures to the other members?"
     params = {"run": scales_answer["run"], "figures": scales_answer["figures"]}
-    confirmation = _confirmation(target, "data share", params, "the job or your figures")
+    confirmation = _confirmation(
+        target, "data share", scales_answer, params, "the job or your figures"
+    )
     _confirm(f"{figures(scales_answer)}\n\n{who_gets_them}", question, confirmation, arguments)
     present(lambda: call(target, "data.share", params), lambda _: "sent", arguments)
     confirmation.note_confirmed()
@@ -201,7 +202,7 @@ def _agree(target: Target, arguments: Arguments) -> None:
         )  # fmt: skip
         raise ControlError(REFUSED, what)
     proposal = agreement["run"], agreement["changed"]
-    confirmation = _confirmation(target, "data agree", proposal, "the job or the scale")
+    confirmation = _confirmation(target, "data agree", agreement, proposal, "the job or the scale")
     question = "Submit the job with this scale? Training begins anew."
     _confirm(scales(agreement), question, confirmation, arguments)
     params = {"run": agreement["run"], **shown_param(agreement)}
@@ -209,9 +210,13 @@ def _agree(target: Target, arguments: Arguments) -> None:
     confirmation.note_confirmed()
 
 
-def _confirmation(target: Target, command: str, content: object, what: str) -> Confirmation:
+def _confirmation(
+    target: Target, command: str, answer: OwnScales | AgreedScales, content: object, what: str
+) -> Confirmation:
     look_again = text_with_job(f"gossipctl {command}", target.job)
-    return Confirmation(job_subjects(command, target), fingerprint(content), what, look_again)
+    return job_confirmation(
+        command, target, answer, current=fingerprint(content), what=what, look_again=look_again
+    )
 
 
 def _confirm(text: str, question: str, confirmation: Confirmation, arguments: Arguments) -> None:

@@ -9,7 +9,7 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING
 
-from cli.confirmation import Confirmation, add_shown_flag, job_subjects, shown_param
+from cli.confirmation import Confirmation, add_shown_flag, job_confirmation, shown_param
 from cli.control.approval import YES, approve_command
 from cli.control.command import Arguments, Commands, present
 from cli.printable import printable
@@ -99,7 +99,9 @@ def _deletion(
         target = target._replace(socket_path=data_dir / "control.sock")
     current = fingerprint(shown_param(copies) or copies["copies"])  # an older daemon has only these
     look_again = text_with_job(f"gossipctl job {action}", target.job)
-    return Confirmation(job_subjects("--delete", target), current, "the copies", look_again)
+    return job_confirmation(
+        "--delete", target, copies, current=current, what="the copies", look_again=look_again
+    )
 
 
 def _wants_deletion() -> bool:

@@ -90,6 +90,8 @@ class ShownJob(JobStanding):
     """A job with its settings, and what its owner reads before approving it."""
 
     job: Annotated[dict[str, Any], "its settings by section, as in job.toml"]
+    job_id: Annotated[str, "the id of an added job; '' for the network's first job"]
+    approved_run: Annotated[str, "the run that the owner approved last, or ''"]
     restored: Annotated[bool, "whether it waits for an approval after a restore from a backup"]
     no_regression: Annotated[str, "why the regression that it asks for is not expected, or ''"]
     data_change: Annotated[DataChange | None, "null unless totals wait for its approval"]

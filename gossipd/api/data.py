@@ -12,6 +12,7 @@ class OwnScales(TypedDict):
     """This owner's scales and the job's. Each is a mean and a spread, in the column's unit."""
 
     run: Annotated[str, "the run's name"]
+    job_id: Annotated[str, "the id of an added job; '' for the network's first job"]
     figures: Annotated[Mapping[str, Sequence[float]], "this owner's rounded scales, by column"]
     in_job: Annotated[dict[str, list[float]], "the job's scales, by column"]
     logarithms: Annotated[list[str], "the columns whose scales are of their logarithms"]
@@ -37,6 +38,7 @@ class AgreedScales(TypedDict):
     """What the owners' figures would change."""
 
     run: Annotated[str, "the run's name"]
+    job_id: Annotated[str, "the id of an added job; '' for the network's first job"]
     owners: Annotated[list[str], "the ids of the members that have sent figures"]
     changed: Annotated[dict[str, ScaleChange], "by column"]
     fingerprint: Annotated[str, "for `shown` of data.agree"]

@@ -118,6 +118,7 @@ class JobOrder(TypedDict):
 class DataCopies(TypedDict):
     """The copies that gossipd has made of the owner's data."""
 
+    job_id: Annotated[str, "the id of an added job; '' for the network's first job"]
     copies: Annotated[list[str], "those that job.withdraw can delete, in words"]
     stays: Annotated[list[str], "what cannot be deleted, in sentences"]
     fingerprint: Annotated[str, "of the uploads among them, for `shown` of job.withdraw"]

@@ -167,6 +167,79 @@ def test_a_look_at_one_job_does_not_hold_up_another(owner):
     assert owner.types("--job letters job approve --yes")[0] == 0
 
 
+@pytest.fixture
+def of_today(owner):
+    """An owner whose daemon says which job it means, and what was approved last."""
+    owner.change({"job_id": "", "approved_run": ""})
+    return owner
+
+
+@pytest.mark.parametrize("approved_run", ["", RUN])
+def test_a_look_counts_also_if_the_job_does_not_wait(of_today, approved_run):
+    of_today.change({"unapproved": "", "sums": None, "approved_run": approved_run})
+    of_today.types("job show")
+    of_today.change({"run": NEXT_RUN, "unapproved": "it would train on your data"})
+    assert of_today.types("job approve --yes")[0] == REFUSED
+
+
+@pytest.mark.parametrize(("command", "flag", "changes"), CHANGES.values(), ids=CHANGES)
+@pytest.mark.parametrize(("before", "after"), [("--job ward", ""), ("", "--job new")])
+def test_another_name_does_not_undo_a_look(of_today, command, flag, changes, before, after):
+    of_today.types(f"{before} {command}")
+    of_today.change(changes | {"job": JOB | {"name": "new"}, "name": "new"})
+    assert of_today.types(f"{after} {command} {flag}")[0] == REFUSED
+    assert of_today.confirmed() == []
+
+
+def test_after_another_job_has_asked_a_bare_flag_must_name_its_job(of_today):
+    of_today.change({"job_id": "22", "run": NEXT_RUN})
+    of_today.types("--job two job approve")
+    of_today.change({"job_id": "", "run": RUN})
+    code, text = of_today.types("job approve --yes")
+    assert (code, of_today.confirmed()) == (REFUSED, [])
+    assert "another job" in text
+    assert f"the job ward, run {RUN}" in of_today.types("--job ward job approve --yes")[1]
+
+
+def test_polling_a_job_that_does_not_wait_holds_up_no_other(of_today):
+    of_today.change({"job_id": "22", "run": NEXT_RUN, "unapproved": "", "sums": None})
+    of_today.types("--job two job show")
+    of_today.change({"job_id": "", "run": RUN, "unapproved": "it would train on your data"})
+    assert of_today.types("job approve --yes")[0] == 0
+
+
+@pytest.mark.parametrize("looks_again", [True, False])
+def test_a_loop_approves_each_version(of_today, looks_again):
+    of_today.change({"unapproved": "", "sums": None})
+    of_today.types("job show")
+    of_today.types("job approve --yes")
+    for version in (2, 3):
+        of_today.change({"run": f"{version}{RUN[1:]}", "unapproved": "it would train"})
+        if looks_again:
+            of_today.types("job show")
+        assert of_today.types("job approve --yes")[0] == 0
+    assert len(of_today.confirmed()) == 2
+
+
+@pytest.mark.parametrize(("approved_run", "expected"), [(RUN, 0), ("", REFUSED)])
+def test_an_approval_elsewhere_ends_a_look_and_a_withdrawal_does_not(
+    of_today, approved_run, expected
+):
+    of_today.change({"approved_run": "0-earlier"})
+    of_today.types("job show")
+    of_today.change({"run": NEXT_RUN, "approved_run": approved_run})
+    assert of_today.types("job approve --yes")[0] == expected
+
+
+def test_reading_the_code_is_a_look(of_today):
+    of_today.change({"code": CODE})
+    of_today.types("job code")
+    of_today.change({"run": NEXT_RUN})
+    assert of_today.types(f"job approve --code {CODE['hash']}")[0] == REFUSED
+    of_today.types("job code")
+    assert of_today.types(f"job approve --code {CODE['hash']}")[0] == 0
+
+
 def test_the_question_in_the_daemons_terminal_counts_as_a_look(owner, data_dir, environment):
     environment.setattr(in_daemons_terminal, "_read_reply", lambda text: "n")
     in_daemons_terminal._ask(Target(data_dir / "control.sock"), ANSWERS["job.show"])

@@ -63,6 +63,7 @@ async def figures(job: LocalJob, /) -> OwnScales:
     ]
     return {
         "run": posted.run,
+        "job_id": job.id,
         "figures": own_figures,
         "in_job": job_scales,
         # The scale of these columns refers to logarithms of the values.
@@ -104,6 +105,7 @@ async def scales(job: LocalJob, /) -> AgreedScales:
         run = job.local.progress.run
         return {
             "run": run,
+            "job_id": job.id,
             "owners": [],
             "changed": {},
             "fingerprint": fingerprint(run),
@@ -124,6 +126,7 @@ async def scales(job: LocalJob, /) -> AgreedScales:
     logarithms = [name for name in changed if before[name].log_around]
     return {
         "run": run,
+        "job_id": job.id,
         "owners": sorted(owner_figures),
         "changed": changed,
         "fingerprint": fingerprint(run, as_table(after)),

@@ -107,6 +107,8 @@ async def show(
     own_template = template if posted.run == board.own_run else None
     return {  # `ShownJob` explains each key
         **posted.brief(),
+        "job_id": job.id,
+        "approved_run": board.approval.run,
         "unapproved": board.unapproved,
         "restored": board.is_restored,
         "no_regression": why_too_many_terms(posted.job).text,
@@ -160,6 +162,8 @@ async def _show_earlier_run(job: LocalJob, run: str) -> ShownJob:
     # A run's name is its job's version and digest, such as '3-1f…'.
     version, _, digest = run.partition("-")
     return unposted(stored, job.config) | {
+        "job_id": job.id,
+        "approved_run": job.board.approval.run,
         "version": int(version),
         "digest": digest,
         "run": run,
@@ -173,6 +177,8 @@ def unposted(settings: Job, config: Config) -> ShownJob:
     leader, no code, no secure sums and nothing to approve.
     """
     return {
+        "job_id": "",
+        "approved_run": "",
         "name": settings.name,
         "version": 1,
         "digest": "",
@@ -268,8 +274,10 @@ async def approve(
     # An approval is only for the run that the owner has read.
     if (posted := job.posted) is None or posted.run != run:
         message = Message(
-            f"{run!r} is not the network's job any more: look at gossipctl job show",
-            page="The study has changed meanwhile. Reload the page, and read it again.",
+            f"{run!r} is not the network's job any more, so nothing was approved: look at"
+            " gossipctl job show",
+            page="The study has changed meanwhile, so nothing was approved. Reload the page, and"
+            " read it again.",
         )
         raise job_invalid(message)
     await node.application.check_approval(job, least_records)  # the study may refuse it

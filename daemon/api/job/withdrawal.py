@@ -73,6 +73,7 @@ async def copies(node: Node, job: LocalJob, /) -> DataCopies:
     """The copies of the owner's data that job.withdraw can delete, and what stays."""
     all_copies = find_copies(node, job)
     return {
+        "job_id": job.id,
         "copies": all_copies.descriptions,
         "stays": all_copies.stays,
         "fingerprint": all_copies.fingerprint,
@@ -108,6 +109,7 @@ async def _end_participation(
     remaining = await copies(node, job)
     answer: Withdrawal = {
         "name": job.name,
+        "job_id": job.id,
         "withdrawal": kind,
         "is_sent": is_sent,
         "deleted": deleted,

@@ -161,6 +161,7 @@ def _withdrawal(node: Node, job: LocalJob) -> PageWithdrawal | None:
     copies = find_copies(node, job)
     source = job.config.data.source or job.board.allowed_source()
     return {
+        "job_id": job.id,
         "kind": job.board.withdrawal,
         "is_sent": job.withdrawals.is_sent,
         "copies": copies.descriptions,
