@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from cli.confirmation import add_shown_flag
 from cli.control.command import Arguments, Commands, present, shows
 from cli.control.run_names import HELP, find_run, listed_runs
 from cli.control.run_table import owner_table, run_table
@@ -65,6 +66,7 @@ def add_run_actions(group: Commands) -> None:
             "--without", action="extend", type=lambda text: text.split(","), metavar="NAMES",
             help=help,
         )  # fmt: skip
+        add_shown_flag(command)
 
 
 def _runs(target: Target, arguments: Arguments) -> None:
@@ -78,13 +80,18 @@ def _runs(target: Target, arguments: Arguments) -> None:
 
 
 def _begin(target: Target, arguments: Arguments) -> None:
-    present(lambda: call(target, "job.begin", {"without": arguments.without}), begun, arguments)
+    params = {"without": arguments.without}
+    if arguments.shown:  # an older daemon does not know it
+        params["shown"] = arguments.shown
+    present(lambda: call(target, "job.begin", params), begun, arguments)
 
 
 def _repeat(target: Target, arguments: Arguments) -> None:
     params = {"continues": arguments.continues, "without": arguments.without}
     if arguments.add:
         params["add"] = arguments.add
+    if arguments.shown:
+        params["shown"] = arguments.shown
     present(lambda: call(target, "job.repeat", params), repeated, arguments)
 
 
@@ -183,4 +190,6 @@ def roster(study_roster: Roster | None) -> list[tuple[str, str]]:
     for other in study_roster.get("others", ()):
         state = "trains too" if other["state"] == "ready" else other["state"]
         rows.append(("not on the roster", f"{other['name']}: {state}"))
+    if shown := study_roster.get("fingerprint"):
+        rows.append(("fingerprint", f"{shown} (for --shown of job begin and job repeat)"))
     return rows

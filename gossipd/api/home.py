@@ -17,6 +17,7 @@ class StudySummary(TypedDict):
     state: Annotated[str, "that step in a few words"]
     next_step: Annotated[str, "what happens next, or what the owner can do"]
     needs_owner: Annotated[bool, "whether it waits for this site's owner"]
+    fingerprint: Annotated[str, "of a draft, for `shown` of home.discard; '' if it has a run"]
 
 
 class NetworkStudies(TypedDict):

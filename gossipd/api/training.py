@@ -1,6 +1,6 @@
 """The result types of `train.*` and `metrics.get`, about the training at this peer."""
 
-from typing import Annotated, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from gossipd.api.jobs import JobBrief
 from gossipd.api.metrics import BestFigures, ExchangePlan, ModelFigures, RoundFigures, StoredRound
@@ -30,6 +30,7 @@ class Roster(TypedDict):
     begun: Annotated[bool, "whether the study waits for them no more"]
     sites: Annotated[list[RosterSite], "those of study.sites"]
     others: Annotated[list[RosterSite], "members that are not among them"]
+    fingerprint: NotRequired[Annotated[str, "for `shown` of job.begin and job.repeat"]]
 
 
 class AwaitedPeer(TypedDict):

@@ -169,10 +169,12 @@ async def delete(
     errors=ERRORS,
     audit=Audit(shows=("directory",), is_always_possible=True),
 )
-async def discard(node: Node, /, directory: DirectoryId) -> list[HomeDirectory]:
+async def discard(
+    node: Node, /, directory: DirectoryId, shown: ShownFingerprint = ""
+) -> list[HomeDirectory]:
     """Delete the draft of an added study, with its copy of the data. Answers as home.list."""
     chosen = await _find(node, directory)
-    await _at_home(lambda: deletion.discard(chosen))
+    await _at_home(lambda: deletion.discard(chosen, shown))
     return await listed(node)
 
 

@@ -20,7 +20,7 @@ from daemon.storage import audit
 from daemon.storage.lock import AlreadyRunning, Unusable, locked
 from gossipd.api.home import DeletionPlan, ExportedText, NetworkStudies, OfferedReport, StudySummary
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
-from gossipd.fingerprints import fingerprint
+from gossipd.fingerprints import changed_meanwhile, differs, fingerprint
 from gossipd.messages import Message, Remedy
 from gossipd.system import files
 from gossipd_study.home import forgetting
@@ -260,14 +260,19 @@ def remove(directory: Directory) -> None:
         directory.path.rmdir()
 
 
-def discard(directory: Directory) -> None:
-    """Delete the draft of an added study, with its copy of the data. Starts no daemon."""
+def discard(directory: Directory, shown: str = "") -> None:
+    """Delete the draft of an added study, with its copy of the data, unless the owner was `shown`
+    another fingerprint. Starts no daemon.
+    """
     with directory.answering() as target:
         studies = call(target, "steps.studies")["studies"]
-    drafts = [study["job"] for study in studies if study["job"] and not study["run"]]
+    drafts = [study for study in studies if study["job"] and not study["run"]]
     if not drafts:
         raise ControlError(REFUSED, NO_DRAFT)
-    job = drafts[0]  # a directory has at most one
+    draft = drafts[0]  # a directory has at most one
+    if differs(shown, draft.get("fingerprint", "")):  # an older daemon gives none
+        raise ControlError(REFUSED, changed_meanwhile("the draft"))
+    job = draft["job"]
     if directory.is_running():
         target = directory.target._replace(job=job)
         call(target, "steps.cancel")

@@ -240,6 +240,14 @@ def test_reading_the_code_is_a_look(of_today):
     assert of_today.types(f"job approve --code {CODE['hash']}")[0] == 0
 
 
+@pytest.mark.parametrize("action", ["begin", "repeat"])
+def test_a_founders_fingerprint_is_sent_only_if_it_is_given(owner, action):
+    owner.daemon.errors[f"job.{action}"] = {"code": -32000, "message": "no", "data": {}}
+    owner.types(f"job {action}")
+    owner.types(f"job {action} --shown f1")
+    assert [params.get("shown") for _, params in owner.daemon.calls] == [None, "f1"]
+
+
 def test_the_question_in_the_daemons_terminal_counts_as_a_look(owner, data_dir, environment):
     environment.setattr(in_daemons_terminal, "_read_reply", lambda text: "n")
     in_daemons_terminal._ask(Target(data_dir / "control.sock"), ANSWERS["job.show"])

@@ -33,8 +33,8 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.roster import Standing, min_sites, missing
 from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
-from gossipd.api.parameters import AbsentSites, AddedSites
-from gossipd.fingerprints import fingerprint
+from gossipd.api.parameters import AbsentSites, AddedSites, ShownFingerprint
+from gossipd.fingerprints import changed_meanwhile, differs, fingerprint
 from gossipd.messages import Message, Remedy
 from learner.job.sections.study import Study, check_study, site_name
 from learner.job.secure_sums import MAX_MEMBERS, whole_rounds
@@ -69,11 +69,14 @@ HAS_BEGUN = Message(
 @method(
     "job.begin", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("without",))
 )
-async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
+async def begin(
+    job: LocalJob, /, without: AbsentSites = None, shown: ShownFingerprint = ""
+) -> BegunStudy:
     """Let a study begin without some sites of its roster.
 
     That is a new version of the job. Owners who have approved the last one are asked again only
     if `min_peers` had to be lowered, or totals would reveal more."""
+    _check_sites_were_shown(job, shown)
     settings = _job_to_post_again(job).job
     progress = job.local.progress
     study = settings.study
@@ -124,11 +127,13 @@ async def repeat(
     continues: Annotated[bool, "begin with the last model instead of fresh weights"] = False,
     without: Annotated[list[str] | None, "further sites to drop from the roster"] = None,
     add: AddedSites = None,
+    shown: ShownFingerprint = "",
 ) -> RepeatedJob:
     """Train the job anew with today's sites and data. Earlier runs keep their models.
 
     Sites that have joined since are added to a roster. Those that have declined or withdrawn are
     dropped. This approves the run on this site's records, unless only a few have changed."""
+    _check_sites_were_shown(job, shown)
     posted = _job_to_post_again(job, compares_anew=True)
     local = job.local
     settings = posted.job
@@ -183,13 +188,26 @@ async def repeat(
 
 
 def sites_fingerprint(job: LocalJob) -> str:
-    """Return the fingerprint of the run, and of the sites that a repeat would add or drop."""
+    """Return the fingerprint of the run, and of the sites that a repeat would add or drop.
+
+    Until the study begins, it also covers each site's state, from which the founder decides to
+    begin without a site.
+    """
     if job.posted is None:
         return fingerprint()
     study = job.posted.job.study
     new_sites = _new_sites(job, study, _live_trainers(job), add=set(), without=set())
-    gone = sorted(site.name for site in job.local.progress.start.roster if site.state in GONE)
-    return fingerprint(job.run, new_sites, gone)
+    start = job.local.progress.start
+    states = {
+        site.name: site.state for site in start.roster if site.state in GONE or not start.has_begun
+    }
+    return fingerprint(job.run, new_sites, states)
+
+
+def _check_sites_were_shown(job: LocalJob, shown: str) -> None:
+    """Raise RpcError if the owner was shown another version, or other sites."""
+    if differs(shown, sites_fingerprint(job)):
+        raise refused(changed_meanwhile("the study or its sites", "gossipctl status"))
 
 
 def _live_trainers(job: LocalJob) -> list[str]:

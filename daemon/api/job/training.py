@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any, cast
 
 from daemon.advice.delays import hold_up, time_to_json, waiting_to_json
+from daemon.api.job.repeating import sites_fingerprint
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.life import State
@@ -83,6 +84,8 @@ def progress_of(job: LocalJob) -> TrainProgress:
         "final_models": None,
         "untrained_parts": _untrained_parts(job),
     }
+    if roster := answer["roster"]:
+        roster["fingerprint"] = sites_fingerprint(job)
     if delay := hold_up(job):  # a stalled peer, or a round that has waited unusually long
         answer["warnings"].append(str(delay.message))
     comparison = job.final_models.compare()

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
+
 from daemon.control.declaring import method
 from daemon.control.errors import Code, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobRejected
 from daemon.node import Node
 from gossipd.api.home import NetworkStudies, PlannedStudy, StudySummary
+from gossipd.fingerprints import fingerprint
 from gossipd.messages import Message
 from gossipd_study.api.steps.status import status
 from gossipd_study.api.steps.working import working
@@ -63,7 +66,14 @@ async def _summary(node: Node, job: LocalJob) -> StudySummary:
         "state": "Needs attention" if is_stuck else (STATES | OWN_STATES)[step],
         "next_step": next_step,
         "needs_owner": is_stuck or step in OWN_STATES,
+        "fingerprint": "" if job.posted else _draft_fingerprint(node, job),
     }
+
+
+def _draft_fingerprint(node: Node, job: LocalJob) -> str:
+    """Return the fingerprint of what the owner has entered for a study, and of its data."""
+    state = steps_of(node).state
+    return fingerprint(job.id, asdict(state.form), state.chosen and state.chosen.fingerprint)
 
 
 def _has_partners(node: Node) -> bool:

@@ -75,13 +75,14 @@ export async function askToDelete(directory, titles, onDeleted) {
 /**
  * @param {string} directory
  * @param {string} title Of its draft.
+ * @param {string} shown The draft's fingerprint.
  * @param {() => Promise<void>} onDiscarded
  */
-export function askToDiscard(directory, title, onDiscarded) {
+export function askToDiscard(directory, title, shown, onDiscarded) {
   const text = "What you have entered for it goes, with gossipd's copy of its data. " +
     "Your own file and your other studies stay. No other site has seen the draft.";
   const act = async () => {
-    await daemon.callSlow("home.discard", { directory });
+    await daemon.callSlow("home.discard", { directory, shown });
     await onDiscarded();
   };
   ask({ title: `Discard the draft “${title}”?`, content: h("p", text), confirm: "Discard", act });

@@ -139,7 +139,7 @@ function drawDirectory(entry) {
   const draft = studies.find((study) => study.job && !study.run);
   const discard = draft && activity.button(
     "Discard the draft",
-    async () => askToDiscard(directory, titleOf(draft), refresh),
+    async () => askToDiscard(directory, titleOf(draft), draft.fingerprint, refresh),
     { id: `discard-${directory}`, look: "plain" },
   );
   return card(

@@ -1,9 +1,14 @@
 """The page confirms only what it has shown, whatever another window or site does in between."""
 
+from contextlib import nullcontext
+from types import SimpleNamespace
+
 import pytest
 import trio
 
 from daemon.control.errors import RpcError
+from gossipd.client import ControlError, Target
+from gossipd_study.home import deletion
 from tests.study.api.page_sites import SETTLE_S, open_study_fixture  # noqa: F401
 
 
@@ -51,7 +56,9 @@ async def test_a_site_approves_only_the_version_that_was_shown(open_study):
         south = await study.join("South")
         terms = await south.call("steps.approval")
         await north.amend(epsilon=0)
-        with pytest.raises(RpcError, match="not the network's job any more"):
+        with pytest.raises(
+            RpcError, match="not the network's job any more, so nothing was approved"
+        ):
             await south.call("job.approve", **terms["params"])
         assert south.peer.job.board.unapproved
 
@@ -79,6 +86,55 @@ async def test_only_the_version_that_was_shown_begins_without_a_site(open_study)
         shown = await fingerprint(north, "steps.status")
         await north.call("steps.begin", without=["West"], shown=shown)
         assert north.peer.job.posted.job.study.without == ("West",)
+
+
+async def roster_fingerprint(site):
+    return (await site.call("train.status"))["roster"]["fingerprint"]
+
+
+async def test_a_program_repeats_only_with_the_sites_that_were_shown(open_study):
+    async with open_study() as study:
+        north = await study.found("North", "South")
+        await study.join("South")
+        await study.finish()
+        shown = await roster_fingerprint(north)
+        await study.add("West", (await north.call("network.invite", site="West"))["ticket"])
+        await trio.sleep(SETTLE_S)
+        await assert_refused(north, "job.repeat", shown=shown)
+        repeat = await north.call("job.repeat", shown=await roster_fingerprint(north))
+        assert repeat["added"] == ["West"]
+
+
+async def test_a_study_does_not_begin_without_a_site_that_has_arrived_unseen(open_study):
+    async with open_study() as study:
+        north = await study.found("North", "South", "West")
+        await study.join("South")
+        await study.invitation("West")
+        await trio.sleep(SETTLE_S)
+        shown = await fingerprint(north, "steps.status")
+        await study.join("West")
+        for method in ("steps.begin", "job.begin"):
+            await assert_refused(north, method, without=["West"], shown=shown)
+        await north.call("job.begin", without=["West"], shown=await roster_fingerprint(north))
+
+
+async def test_only_the_draft_that_was_shown_is_discarded(open_study, monkeypatch):
+    async with open_study() as study:
+        north = await study.found("North", "South")
+        await study.join("South")
+        job = await north.plan_further()
+        shown = (await north.call("steps.studies"))["studies"][-1]["fingerprint"]
+        await north.call("steps.save", job, form={"title": "Lungs"})
+        studies = await north.call("steps.studies")
+
+    calls = []
+    monkeypatch.setattr(deletion, "call", lambda _, method, *__: calls.append(method) or studies)
+    directory = SimpleNamespace(answering=nullcontext, is_running=lambda: True, target=Target(""))
+    with pytest.raises(ControlError, match="the draft changed"):
+        deletion.discard(directory, shown)
+    assert calls == ["steps.studies"]
+    deletion.discard(directory, studies["studies"][-1]["fingerprint"])
+    assert "steps.cancel" in calls
 
 
 async def test_what_a_running_study_derives_does_not_hold_up_a_deletion(open_study):
