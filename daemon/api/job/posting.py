@@ -17,7 +17,7 @@ import trio
 
 from daemon.advice import secure_sums
 from daemon.advice.budgets import of_new_run, unlimited
-from daemon.advice.consent import approval_fingerprint, on_threshold
+from daemon.advice.consent import on_threshold
 from daemon.advice.finding import as_sentences
 from daemon.advice.withdrawals import STILL_OUT
 from daemon.config.settings import Config
@@ -61,9 +61,10 @@ NO_ORDERS = (
     "only those who may submit jobs can do this for everybody, such as the founder; for this peer"
     " alone: gossipctl train pause, resume or stop"
 )
+# It suggests no command that confirms, because it does not show the job's settings.
 READ_FIRST = (
-    "the job brings code, {file}. Read it with: gossipctl job code; if you trust it: gossipctl job"
-    " approve --code {start} --shown {shown}"
+    "the job brings code, {file}, whose hash begins with {start}. Read it with: gossipctl job code;"
+    " then see the whole job, and how to approve it: gossipctl job approve"
 )
 ASKS_OWNER = "This run waits for your own approval. {} To approve it: gossipctl job approve"
 NOT_COMPARED = (
@@ -287,7 +288,7 @@ async def approve(
     if posted.job.privacy.secure_aggregation and changes_only_members:
         await job.spreader.approve_members(posted, approved_members)
         return {"run": run, "approved": True}
-    await _check_code_was_read(node, job, posted.job, code)
+    await _check_code_was_read(job, posted.job, code)
     # An approval without `later` usually ends a standing one. Keep the standing one if it covers
     # this job, and the owner was asked only because the records have changed.
     asks_only_for_data = run in job.board.changed_records and job.board.is_standing(posted)
@@ -312,7 +313,7 @@ async def approve(
     return answer
 
 
-async def _check_code_was_read(node: Node, job: LocalJob, settings: Job, hash_start: str) -> None:
+async def _check_code_was_read(job: LocalJob, settings: Job, hash_start: str) -> None:
     """If the job brings code, raise RpcError unless its hash begins with `hash_start`. With that,
     the caller shows which code the owner has read.
     """
@@ -322,8 +323,7 @@ async def _check_code_was_read(node: Node, job: LocalJob, settings: Job, hash_st
     if brought["text"] is None:
         raise refused("no neighbour has given the job's code yet; try again in a minute")
     if len(hash_start) < MIN_HASH or not brought["hash"].startswith(hash_start):
-        shown = approval_fingerprint(cast("ShownJob", await show(node, job)))
-        raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH], shown=shown))
+        raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
 
 
 def _members_to_approve(job: LocalJob, members: list[str] | None) -> frozenset[str]:

@@ -31,13 +31,13 @@ DESCRIBING_KEY = re.compile(
 )
 SERVICE = (
     "(hf|hub|huggingface|wandb|comet|neptune|mlflow|kaggle|openai|anthropic|gemini|github|gitlab"
-    "|slack|aws|s3|azure|google|gcp)"
+    "|slack|aws|s3|azure|google|gcp|groq|smtp|ssh|auth|encryption|signing)"
 )
 TOKENIZER_ROLE = "(pad|bos|eos|unk|sep|cls|mask|start|stop|end|special|trigger|placeholder)"
 # These keys name a credential if their text looks random.
 ACCESS_KEY = re.compile(
     rf"(?!(\w+_)?{TOKENIZER_ROLE}_token)(\w+_)?(token|auth|credentials?)"
-    rf"|(\w+_)?{SERVICE}_(key|pat)|(key|token)_(for_)?{SERVICE}"
+    rf"|(\w+_)?{SERVICE}_(key|pat|pass|header)|(key|token)_(for_)?{SERVICE}"
 )
 # These keys are often harmless, as `pad_token` and `label_key` are. A random text is doubtful.
 AMBIGUOUS_KEY = re.compile(r"(^|_)(token|key|secret|auth|credentials?|pass|pwd|pat)(_|$)")
@@ -87,12 +87,14 @@ def is_credential(key: str, value: object) -> bool:
     if SECRET_TEXT.search(value):
         return True
     name = _snake_case(key)
-    if name.endswith(POINTING_ENDS) or DESCRIBING_KEY.search(name):
+    if name.endswith(POINTING_ENDS):
         return False
-    if RANDOM_TEXT.search(value):
-        is_access_token = bool(ACCESS_KEY.fullmatch(name)) and not _is_name(value)
-        return is_access_token or bool(SECRET_KEY.search(name))
-    return bool(SECRET_KEY.search(name)) and not POINTING_TEXT.fullmatch(value)
+    is_random = bool(RANDOM_TEXT.search(value))
+    if is_random and not _is_name(value):
+        return bool(ACCESS_KEY.fullmatch(name) or SECRET_KEY.search(name))
+    if DESCRIBING_KEY.search(name):
+        return False
+    return bool(SECRET_KEY.search(name)) and (is_random or not POINTING_TEXT.fullmatch(value))
 
 
 def is_doubtful(key: str, value: object) -> bool:

@@ -15,6 +15,8 @@ RANDOM = "a1B2" * 9
         *((key, "swordfish") for key in ("pwd", "db_pass", "password_db", "api_key_openai")),
         ("token", "s3cr3t-T0k_en-Zx81-qq"),
         *((key, RANDOM) for key in ("telegram_token", "openai_key", "github_pat", "basic_auth")),
+        *((key, RANDOM) for key in ("encryption_key", "ssh_key", "smtp_pass", "auth_header")),
+        *((key, RANDOM) for key in ("use_auth_token", "no_reply_password")),
         ("aws_secret_access_key", f"/{RANDOM}/{RANDOM}"),
         ("storage", "postgresql://optuna:swordfish@db/trials"),
         ("url", "https://example.org/data?token=abc"),
