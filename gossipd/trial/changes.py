@@ -17,6 +17,7 @@ from __future__ import annotations
 import enum
 import filecmp
 import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -26,8 +27,8 @@ from gossipd.trial.originals import UNFINISHED, Originals, copy_once
 SHARED_FOLDER = "shared"  # beside the folder of the originals, and laid out like it
 WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC  # an `open` without them only reads
 # Above this size, a file outside the mirror that is opened to UPDATE is taken for a data set, and
-# gets no copy.
-MAX_UNSURE_BYTES = 256 << 20
+# gets a note in place of a copy. So does one that would take most of the free space.
+MAX_UNSURE_BYTES = 2 << 30
 
 
 class Change(enum.Enum):
@@ -70,10 +71,23 @@ def before_change(
     if mirror is not None and path.is_relative_to(mirror.root):
         return None
     if originals is not None:
-        for file in endangered(path, change):
-            if not file.is_relative_to(originals.root.parent):  # else it is the comparison's own
-                originals.keep(file)
+        _keep_originals(path, change, originals)
     return path
+
+
+def _keep_originals(path: Path, change: Change, originals: Originals) -> None:
+    """Copy the files that a change may destroy, or note one that is too large for that."""
+    own_folder = originals.root.parent  # the comparison's
+    files = endangered(path, change)
+    if change is Change.UPDATE and os.path.isfile(path):
+        has_room = 2 * path.stat().st_size <= shutil.disk_usage(own_folder).free
+        if not (files and has_room):
+            if not path.resolve().is_relative_to(own_folder):
+                originals.note_uncopied(path.resolve())
+            return
+    for file in files:
+        if not file.is_relative_to(own_folder):
+            originals.keep(file)
 
 
 def endangered(path: Path, change: Change) -> list[Path]:

@@ -22,12 +22,15 @@ from gossipd.quantities import data_size
 from gossipd.system.files import remove_tree
 from gossipd.trial.changes import SHARED_FOLDER, Change, before_change, written_shared_copies
 from gossipd.trial.mirror import MAX_ENTRIES, SMALL_BYTES, Mirror, files_in, stamp_of
-from gossipd.trial.originals import ORIGINALS_FOLDER, Originals, changed_files, is_of_tool
+from gossipd.trial.originals import ORIGINALS_FOLDER, Originals, changed_files, is_compiler_cache
 from gossipd.trial.writes import CLOCK_TICK_S, DELETIONS_LOG, logged_paths
 
 PREPARED = "prepared"
 MAX_NAMED = 5  # the most files that a note names
 MAX_WATCHED = 100_000  # overflow rule: in a larger folder, the deepest files are not compared
+VERSION_CONTROL = (".git", ".hg", ".svn")
+# A folder with one of these files is a virtual environment, or a cache (bford.info/cachedir).
+TOOL_MARKERS = ("pyvenv.cfg", "CACHEDIR.TAG")
 MIRRORS = "*-*/owner*"  # the pattern of the mirrors' roots
 # Where some writes cannot be seen, so much of the user's folder is copied beforehand. That takes
 # a few seconds.
@@ -120,7 +123,9 @@ class ComparisonFiles:
         self._folder = Path(tempfile.mkdtemp(prefix="gossipd-compare-")).resolve()
         self._stamps_before = self._stamps()
         self.root = self._folder if self._can_link() else None  # None: no mirrors are possible
-        began_at = time.time() - CLOCK_TICK_S
+        time.sleep(CLOCK_TICK_S)  # so that a file that was written just now counts as the user's
+        began_at = time.time()
+        time.sleep(CLOCK_TICK_S)  # and one that a script writes does not
         self._originals = Originals(self._folder / ORIGINALS_FOLDER, Path.cwd().resolve(), began_at)
 
     def before_change(self, path: Path, change: Change) -> None:
@@ -190,6 +195,7 @@ class ComparisonFiles:
                 " so they may have seen each other's values. Put gossipd.part()[0] into the name"
             )
         copies = dict(changed_files(self._folder / ORIGINALS_FOLDER))
+        uncopied = self._originals.take_uncopied()
         if written := sorted(set(files_in(self._folder)) - set(copies.values())):
             example = min(
                 written, key=lambda file: not file.is_relative_to(self._folder / "gossipd-1")
@@ -207,13 +213,23 @@ class ComparisonFiles:
                 f" folder. What {'they' if len(copies) > 1 else 'it'} had before is kept in"
                 f" {os.path.commonpath(list(copies.values()))}"
             )
+        if uncopied:
+            notes.append(
+                f"a script has opened {_names_of(uncopied)} for writing, outside its copy of your"
+                " folder. That was too large to keep a copy, so a change cannot be undone. Use a"
+                ' relative path, or open it only for reading, as with mode="r"'
+            )
         stamps_after = self._stamps()
         if changed := {path for path, _ in self._stamps_before.items() ^ stamps_after.items()}:
-            notes.append(f"these files of your folder have changed meanwhile: {_names_of(changed)}")
+            note = f"these files of your folder have changed meanwhile: {_names_of(changed)}"
+            earlier = changed & self._stamps_before.keys()
+            if lost := [file for file in earlier if Path(os.path.realpath(file)) not in copies]:
+                note += f"; gossipd has no earlier copy of {_names_of(lost)}"
+            notes.append(note)
         return notes
 
     def _stamps(self) -> dict[Path, tuple[int, int] | None]:
-        """Return the size and time of each file below the working directory. Hidden folders,
+        """Return the size and time of each file below the working directory. Version control,
         caches, virtual environments and this command's stdout and stderr are left out."""
         outputs = [os.fstat(descriptor) for descriptor in (1, 2)]
         stamps: dict[Path, tuple[int, int] | None] = {}
@@ -222,10 +238,14 @@ class ComparisonFiles:
             if len(stamps) > MAX_WATCHED:
                 break
             _, subfolders, files = next(os.walk(folder), ("", [], []))
-            if "pyvenv.cfg" in files and folder != folders[0]:
+            if any(marker in files for marker in TOOL_MARKERS) and folder != folders[0]:
                 continue
-            visible = [folder / name for name in sorted(subfolders) if not is_of_tool(name)]
-            folders += [path for path in visible if path != self._folder and not _is_loop(path)]
+            of_user = [
+                folder / name
+                for name in sorted(subfolders)
+                if name not in VERSION_CONTROL and not is_compiler_cache(name)
+            ]
+            folders += [path for path in of_user if path != self._folder and not _is_loop(path)]
             for file in (folder / name for name in files):
                 with contextlib.suppress(OSError):
                     if not any(os.path.samestat(file.stat(), output) for output in outputs):
@@ -263,7 +283,18 @@ def deleted_files_note(logs: Iterable[Path]) -> str:
 
 
 def _is_in_tool_folder(path: Path) -> bool:
-    return any(map(is_of_tool, _shortened(path).parent.parts))
+    """Whether a file is in a cache, or in a hidden folder of the home directory. All scripts share
+    these on purpose, as for downloads.
+    """
+    folders = _shortened(path).parent.parts
+    if any(name == ".cache" or is_compiler_cache(name) for name in folders):
+        return True
+    home = Path(os.path.expanduser("~"))
+    return any(
+        folder.parent == home and folder.name.startswith(".")
+        for folder in path.parents
+        if not Path.cwd().is_relative_to(folder)
+    )
 
 
 def _is_loop(folder: Path) -> bool:

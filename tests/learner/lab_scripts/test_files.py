@@ -170,12 +170,12 @@ def test_a_file_that_is_changed_past_the_mirror_is_copied_first(
 
 def test_the_first_copy_of_a_file_wins_and_a_cache_gets_none(tmp_path, monkeypatch):
     project = tmp_path / ".hidden/project"
-    (project / ".cache").mkdir(parents=True)
+    (project / "torchinductor_ann").mkdir(parents=True)
     file = project / "model.pt"
-    for path in (file, project / ".cache/model.pt"):
+    for path in (file, project / "torchinductor_ann/model.pt"):
         path.write_text("mine")
     originals = Originals(tmp_path / "originals", project, time.time() + 60)
-    originals.keep(project / ".cache/model.pt")
+    originals.keep(project / "torchinductor_ann/model.pt")
 
     def copy_too_late(source, target):
         Mirror(originals.root).place_of(file).write_text("mine")  # as another process does
