@@ -67,6 +67,9 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         words = arguments.arguments
     elif is_python(program) and words and words[0].endswith(".py"):
         file = words.pop(0)
+    elif is_python(program) and words and words[0].startswith("-") and words[0] not in ("-m", "-c"):
+        finding = "--compare cannot pass options to Python"
+        raise mistake(words[0], finding, "leave it out, or set its PYTHON… environment variable")
     else:
         finding = "--compare needs a Python script, with one process"
         if arguments.train:

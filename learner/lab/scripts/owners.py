@@ -219,6 +219,8 @@ def _failure_of(process: OwnerProcess, number: int, *, wait_s: float = 0.0) -> L
     if code and may_have_lacked_memory(code):
         finding += "; if memory was short, take fewer owners"
     output = process.last_output()
+    if "ModuleNotFoundError: " in output:
+        finding += "; if another environment has the package, name its python before the script"
     return LearnerError("script", f"{finding}:\n{output}" if output else finding)
 
 

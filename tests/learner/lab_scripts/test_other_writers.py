@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from cli import gossipd
 from cli.local import comparison
 from gossipd.trial import changes, folders
 from gossipd.trial.changes import Change
@@ -205,3 +206,66 @@ def test_after_a_write_into_a_shared_copy_later_owners_get_their_own(project, mo
     starts = [(folder / "map").read_bytes()[:4] for folder in (first, second, project)]
     assert starts == [b"new!", b"mine", b"mine"]
     assert files.end()[0].startswith("a script has written into a copy of map that")
+
+
+@pytest.mark.parametrize("name", [".ckpt/best.pt", ".cache/best.pt", "../beside/.ckpt/best.pt"])
+def test_a_file_in_a_hidden_folder_gets_a_copy(project, name):
+    file = (project / name).resolve()
+    file.parent.mkdir()
+    file.write_bytes(MINE)
+    os.utime(file, (1, 1))
+    files = ComparisonFiles()
+    files.before_change(file, Change.OVERWRITE)
+    file.write_text("new")
+    notes = files.end()
+    (copy,) = files_in(files.root)
+    assert copy.read_bytes() == MINE
+    assert str(copy) in notes[0]
+    assert (f"changed meanwhile: {name}" in notes[-1]) == file.is_relative_to(project)
+
+
+def test_copies_beforehand_include_hidden_folders_but_not_version_control(project):
+    for name in (".ckpt", ".git"):
+        Path(name).mkdir()
+        Path(name, "file").write_bytes(MINE)
+        os.utime(Path(name, "file"), (1, 1))
+    files = ComparisonFiles()
+    files.keep_copies()
+    assert [copy.parent.name for copy in files_in(files.root)] == [".ckpt"]
+
+
+@pytest.mark.parametrize("is_too_large", [False, True])
+def test_a_memory_map_outside_the_mirror_gets_a_copy_or_a_note(project, monkeypatch, is_too_large):
+    if is_too_large:
+        monkeypatch.setattr(changes, "MAX_UNSURE_BYTES", 3)
+    file = project.parent / "beside/map"
+    file.write_text("mine")
+    os.utime(file, (1, 1))
+    files = ComparisonFiles()
+    files.before_change(file, Change.UPDATE)
+    file.write_text("new!")
+    os.utime(file, (1, 1))  # a write to a map may leave the time as it is
+    (note,) = files.end()
+    assert str(file) in note
+    assert ("too large to keep a copy" in note) == is_too_large
+    assert [copy.read_text() for copy in files_in(files.root)] == ([] if is_too_large else ["mine"])
+
+
+def test_a_changed_file_without_a_copy_is_named_as_such(project):
+    Path("file").write_text("mine")
+    files = ComparisonFiles()
+    Path("file").write_text("changed")
+    assert files.end()[0].endswith("; gossipd has no earlier copy of file")
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        (["train.py"], "name its python before the script"),
+        ([sys.executable, "-u", "train.py"], "cannot pass options to Python"),
+    ],
+)
+def test_a_comparison_that_cannot_start_gives_the_next_step(project, capsys, words, advice):
+    Path("train.py").write_text("import not_installed_here")
+    assert gossipd.main(["local", "--compare", *words]) != 0
+    assert advice in capsys.readouterr().err
