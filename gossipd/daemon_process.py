@@ -16,6 +16,7 @@ import enum
 import json
 import os
 import re
+import shutil
 import subprocess
 import time
 from collections import deque
@@ -202,12 +203,20 @@ def _await_ready(
                 return announcement
         if exit_code is not None:
             ending = processes.exit_reason(exit_code)
-            reason = log.failure or f"the daemon has not started ({ending}); see {log.path}"
+            reason = log.failure or f"the daemon has not started ({ending}); {_next_step(log.path)}"
             raise ControlError(USAGE if exit_code == USAGE else REFUSED, reason)
         if time.monotonic() > deadline:
             message = Message(f"the daemon was not ready within {START_S:g} s", f"see {log.path}")
             raise ControlError(TIMED_OUT, message)
         time.sleep(POLL_S)
+
+
+def _next_step(log: Path) -> str:
+    """Advise on a daemon that has ended without a reason. On a full disk, it can log none."""
+    with contextlib.suppress(OSError):
+        if not shutil.disk_usage(log.parent).free:
+            return f"the disk of {log.parent} is full: free some space, or name another directory"
+    return f"see {log}"
 
 
 def open_log(path: Path) -> BinaryIO:

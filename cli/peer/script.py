@@ -25,6 +25,7 @@ from cli.control.script_metrics import final_line
 from cli.launcher.display import Display
 from cli.launcher.foreground import Launcher, open_launcher, run_command
 from cli.launcher.leaving import after_interrupt
+from cli.launcher.unsaved_model import export_unsaved_model
 from cli.launcher.watching import watching
 from cli.peer.script_daemon import Interrupted, running_daemon
 from cli.peer.script_job import submit_job
@@ -91,6 +92,9 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
                     _let_others_finish(daemon, signals, display)
         if code == 0 and not signals:
             _show_final_metrics(daemon, display)
+        # Also after a failure: the same full disk may have kept the script from saving.
+        if running.is_new and (text := export_unsaved_model(daemon)):
+            display.say(text)
         # The partners go on after Ctrl-C, so say how to rejoin or stop them.
         if signal.SIGINT in (*launcher.interrupts, *signals):
             is_kept = not running.is_new

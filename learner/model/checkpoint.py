@@ -83,8 +83,9 @@ def save(directory: Path, checkpoint: Checkpoint) -> Path:
             "disk",
             Message(
                 f"checkpoint not written to {directory}: {_reason(error)}",
-                "training goes on, the last checkpoint is kept",
-                Remedy("those of earlier runs can go: gossipctl model list", page=""),
+                "any training goes on, but this model is only in memory",
+                Remedy("save it on another disk: gossipctl model export FILE", page=""),
+                Remedy("the checkpoints of earlier runs can go: gossipctl model list", page=""),
             ),
         ) from error
     # Hidden files are temporary files, of this module or of safetensors.

@@ -1,8 +1,10 @@
 """Exports to another disk, while that of the data directory is full."""
 
 import contextlib
+import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 import safetensors.numpy
@@ -119,3 +121,58 @@ def test_a_daemon_that_sees_other_files_gives_the_next_step(root):
         done = gossipctl(peer, "model", "export", root / "other/model")
     assert (done.returncode, list((root / "other").iterdir())) == (1, [])
     assert "export the model at a partner" in done.stderr
+
+
+FILLING = """
+import contextlib, sys, numpy, gossipd
+weights = {"w": numpy.zeros(5000, "float32")}
+peer = gossipd.attach(weights)
+with contextlib.suppress(OSError), open(sys.argv[1], "wb", buffering=0) as filler:
+    while True:
+        filler.write(bytes(4096))
+while not peer.finished:
+    weights["w"] += 1
+    peer.step()
+print(weights["w"][0])
+"""
+
+
+@pytest.mark.parametrize("working_directory", ["other", "a"])
+def test_gossipd_run_exports_a_final_model_that_has_no_checkpoint(root, working_directory):
+    (root / "train.py").write_text(FILLING)
+    (root / "job.toml").write_text(JOB.format("script"))
+    data_dir = ["--data-dir", root / "a/data"]
+    programs = Path(sys.executable).parent
+    flags = [*data_dir, "--listen", "127.0.0.1:0", "--job", root / "job.toml"]
+    done = subprocess.run(
+        [programs / "gossipd", "run", *flags, root / "train.py", root / "a/filler"],
+        cwd=root / working_directory,
+        env={**os.environ, "TMPDIR": str(root / "other")},
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+    assert done.returncode == 0, done.stderr
+    (file,) = root.glob("other/gossipd-model-*/model.safetensors")
+    assert f"exported to {file}" in done.stderr
+    assert weights(file)["w"][0] == float(done.stdout)
+    assert not list(root.glob("a/gossipd-model-*"))
+
+    command = [programs / "gossipctl", *data_dir, "model", "export", root / "other/later"]
+    later = subprocess.run(command, capture_output=True, text=True)
+    assert later.returncode == 1
+    assert "the disk was full" in later.stderr
+    assert "at a partner" in later.stderr
+    assert "--best" not in later.stderr
+    (run,) = (root / "a/data/checkpoints").iterdir()
+    (run / "best.safetensors").touch()
+    assert "export --best FILE" in subprocess.run(command, capture_output=True, text=True).stderr
+
+
+def test_a_new_directory_on_a_full_disk_is_not_explained_by_its_empty_log(root):
+    fill(root / "a/filler")
+    (root / "train.py").touch()
+    flags = ["--data-dir", root / "a/data", "--listen", "127.0.0.1:0"]
+    command = [Path(sys.executable).with_name("gossipd"), "run", *flags, root / "train.py"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert "is full: free some space" in done.stderr

@@ -184,11 +184,38 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
     # There is no tally until a learner has loaded the current run. If the job is also off, stopped
     # or failed (`is_halted`), none will, so point the owner to the earlier runs.
     was_never_loaded = job.local.contribution.tally is None
-    if was_never_loaded and job.local.progress.state.is_halted:
+    is_halted = progress.state.is_halted
+    has_best = await trio.Path(checkpoint_dir(job.config.data_dir, run) / BEST_FILE).is_file()
+    if was_never_loaded and is_halted and not has_best:
         await _refuse_if_other_runs(job, run)
     with _learner_errors(), _file_errors():
-        written = await (await _current_run(job)).export_model(target)
+        try:
+            current = await _current_run(job)
+        except NotTraining as error:
+            if run and is_halted:
+                raise _without_checkpoint(Message.of(error), has_best=has_best) from None
+            raise
+        written = await current.export_model(target)
     return {"path": written.path, "size_bytes": written.size_bytes}
+
+
+def _without_checkpoint(halt: Message, *, has_best: bool) -> RpcError:
+    """Build the error for a run that has neither a learner nor a checkpoint. `halt` says why it has
+    no learner.
+    """
+    finding = (
+        "this site has no checkpoint of the run's last model: it has not trained yet, the disk was"
+        " full, or the checkpoint was deleted"
+    )
+    remedies = [Remedy("export it at a partner", page="download it at another site")]
+    if has_best:
+        remedies.append(
+            Remedy("its best model is here: gossipctl model export --best FILE", page="")
+        )
+    message = Message(
+        f"{halt.text}; {finding}", *halt.remedies, *remedies, page=f"{halt.page}; {finding}"
+    )
+    return RpcError(Code.NOT_TRAINING, message)
 
 
 async def _refuse_if_other_runs(job: LocalJob, run: str) -> None:

@@ -37,10 +37,7 @@ from learner.protocol.messages import (
 )
 
 TAKEN = "the model is that of peers that have ended separately, with more training"
-NOT_SAVED = (
-    "the daemon could not save this run's final model, so save it in your script; gossipctl status"
-    " says why"
-)
+NOT_SAVED = "the daemon could not save this run's final model, so save it in your script"
 LAST_COMPLETE = (
     "the model of round {round}, when an owner had just stopped, may be better:"
     " gossipctl model export --last-complete FILE {row}"
@@ -168,7 +165,8 @@ class Conclusion:
             )
             lines.append(text_with_job(offer, local.added_name))
         if not outcome.is_saved:
-            lines.append(NOT_SAVED)
+            cause = local.progress.checkpoint.error.text
+            lines.append(f"{NOT_SAVED}: {cause}" if cause else NOT_SAVED)
         return lines
 
     async def follow_prevailing_model(self) -> None:
