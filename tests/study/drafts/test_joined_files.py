@@ -230,3 +230,77 @@ def test_a_partner_is_told_where_the_classes_of_the_job_are(tmp_path):
     pictures(tmp_path, below("Training", "Testing"))
     with pytest.raises(LearnerError, match="the classes are inside Testing, Training; move"):
         folders.read(tmp_path / "leaves", CLASSES, folders.Look(8))
+
+
+FEWER = ["age", "sex", "outcome"]
+
+
+def with_semicolons(lines):
+    return [[";".join(map(str, line))] for line in lines]
+
+
+@pytest.mark.parametrize(
+    ("lines", "question", "rows"),
+    [
+        (
+            [FEWER, *records(100, FEWER), SWAPPED, *records(100, SWAPPED)],
+            "line 1 has column names too, but the table is read from line 102 on, so 100 lines",
+            100,
+        ),
+        ([NAMES, *records(30), FEWER, *records(200, FEWER)], "so 30 lines are left out", 200),
+        ([*with_semicolons([NAMES, *records(9)]), NAMES, *records(90)], "so 9 lines are", 90),
+        (
+            [NAMES, *records(200), *with_semicolons([SWAPPED, *records(15, SWAPPED)])],
+            "(line 202), with other columns or another separator, so 15 lines are left out",
+            200,
+        ),
+        ([NAMES, *records(90), [], FEWER, *records(5, FEWER)], "so 5 lines are left out", 90),
+        ([NAMES, *records(90), *with_semicolons(records(5))], "separator (from line 92)", 90),
+    ],
+)
+def test_a_part_that_is_left_out_is_asked_about_and_stays_out(lines, question, rows):
+    write(lines)
+    assert question in drafted()[1]
+    assert question in checked()[1]
+    assert len(read("ward")) == rows
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        [FEWER, *records(400, FEWER), SWAPPED, *records(100, SWAPPED)],
+        [NAMES, *records(400), FEWER, *records(100, FEWER)],
+        [NAMES, *records(400), *with_semicolons([NAMES, *records(100)])],
+    ],
+)
+def test_the_refusal_of_a_longer_part_names_its_header(lines):
+    write(lines)
+    with pytest.raises(LearnerError, match=r"names stand again \(line 402\).*the same columns"):
+        drafted()
+
+
+@pytest.mark.parametrize("separator", [",", "xlsx"])
+def test_names_in_other_words_are_asked_about(separator):
+    german = ["Kreatinin", "Alter", "Geschlecht", "Ausgang"]
+    write([NAMES, *records(100), german, *records(100, SWAPPED)], separator)
+    question = "words in all columns of numbers (line 102)"
+    assert question in drafted()[1]
+    assert question in checked()[1]
+    assert len(read("ward")) == 201
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        [NAMES, *records(50), ["refused", "clotted", "m", "home"], *records(50)],
+        [NAMES, *records(50), ["refused"] * 4, *records(50)],
+        [NAMES, *records(50), ["n/a", "unknown", "", ""], *records(50)],
+        [NAMES, *records(50), [">89", "<0.1", "", ""], *records(50)],
+        [["#Age", "Creatinine", "Sex", "End"], ["#INT", "REAL", "STR", "STR"], NAMES, *records(50)],
+        [["Sorted by", "age", "sex"], ["Exported:", "3 May"], [], NAMES, *records(50)],
+        [NAMES, *records(50), [], ["Filters: age; sex; outcome"], ["End of export"]],
+    ],
+)
+def test_odd_records_and_remarks_are_no_further_parts(lines):
+    write(lines)
+    assert second_headers_in(read("ward").notes) == []

@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import zip_longest
 from typing import Any
 
 import numpy
@@ -26,7 +25,7 @@ import numpy
 from gossipd.inputs.columns import MISSING, NONE
 from gossipd.inputs.limits import amount
 from gossipd.messages import Message
-from learner.data.tables.files import sizes, text_lines
+from learner.data.tables.files import second_headers, sizes, text_lines
 from learner.data.tables.files.cells import EXACT, Cells, Contents
 from learner.data.tables.files.notation import SHOWN_LINES, LeftOutNote, Unclear, tidy
 from learner.data.tables.files.packing import Packed
@@ -396,13 +395,22 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
             and last_row[0] + 1 not in lines(filled)
         ):
             wrong = []
+    cells = [rejected[place].split(form.separator) for place in filled[:MAX_REMARKS]]
     if not wrong and are_few and len(rejected) < MAX_REJECTED:
         notes: list[str] = []
-        # A line whose number is not found gets 0.
-        for line, place in zip_longest(lines(filled), filled, fillvalue=0):
+        numbers = lines(filled)
+        numbers += [0] * (len(filled) - len(numbers))  # for the lines that were not found
+        for line, place in zip(numbers, filled, strict=True):
             note = f"left out: {' '.join(rejected[place].split()):.80}"
             notes.append(LeftOutNote(f"line {line} is {note}" if line else note))
-        return notes
+        return [*notes, *second_headers.among_left_out(cells, numbers, form.names)]
+    header = second_headers.header_of_other_part(cells, form.names)
+    if header is not None and (header_lines := lines([filled[header]])):
+        finding = (
+            f"column names stand again (line {header_lines[0]}), with other columns or another"
+            " separator"
+        )
+        raise Unclear(Message(finding, second_headers.ALIGN))
     reported = wrong or filled or [*range(len(rejected))]
     raise _ragged_error(form, rejected, reported, lines(reported[:SHOWN_LINES]))
 
