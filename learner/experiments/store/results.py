@@ -126,6 +126,7 @@ class Results:
                         database.execute(f"ALTER TABLE {table} ADD COLUMN {name} {kind}")
             with database:
                 database.execute(FILL_MISSING_MEASURE_ROUNDS)
+                _fill_missing_algorithms(database)
 
     # Runs.
 
@@ -387,6 +388,15 @@ class Results:
         database = sqlite3.connect(self.folder / "results.sqlite", timeout=60)
         database.row_factory = sqlite3.Row
         return database
+
+
+def _fill_missing_algorithms(database: sqlite3.Connection) -> None:
+    """Name the algorithm of each run that an earlier release has stored, for users' queries."""
+    query = "SELECT *, NULL AS accuracy FROM runs WHERE algorithm IS NULL AND kind != 'federated'"
+    for row in database.execute(query).fetchall():
+        with suppress(SchemaError):
+            update = "UPDATE runs SET algorithm = ? WHERE run = ?"
+            database.execute(update, (_stored(row).algorithm, row["run"]))
 
 
 def _number(stored: float | None) -> float:

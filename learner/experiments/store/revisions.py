@@ -22,12 +22,24 @@ def algorithm_of(run: StoredRun) -> str:
     """Word a run's algorithm, as in 'scaffold revision 3'; '' if the run has used none."""
     if not run.algorithm:
         return ""
-    revision = run.revision if was_corrected(run) else settled_revision(run.algorithm, run.revision)
-    if revision != UNKNOWN_REVISION:
+    if (revision := _known_revision(run)) != UNKNOWN_REVISION:
         return f"{run.algorithm} revision {revision}"
-    # Two unknown revisions are equal only if one release has computed both.
-    release = run.code.partition(",")[0] or "an early release"
-    return f"{run.algorithm} of {release} (revision unknown)"
+    return f"{run.algorithm} of {_release(run)} (revision unknown)"
+
+
+def exported_revision(run: StoredRun) -> str:
+    """Word a run's revision for an exported table: '3', or 'unknown (gossipd 0.6.0)'."""
+    revision = _known_revision(run)
+    return f"unknown ({_release(run)})" if revision == UNKNOWN_REVISION else revision
+
+
+def _known_revision(run: StoredRun) -> str:
+    return run.revision if was_corrected(run) else settled_revision(run.algorithm, run.revision)
+
+
+def _release(run: StoredRun) -> str:
+    """Two unknown revisions are equal only if one release has computed both."""
+    return run.code.partition(",")[0] or "an early release"
 
 
 def told_apart(runs: Sequence[StoredRun]) -> list[StoredRun]:

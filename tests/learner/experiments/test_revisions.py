@@ -176,3 +176,22 @@ def test_a_derived_class_changes_with_each_of_its_bases(write_module, monkeypatc
 @pytest.mark.parametrize("name", ["no_such_module:Mine", "json:loads"])
 def test_what_is_no_class_has_no_revision(name):
     assert revision_of(name) == UNKNOWN_REVISION
+
+
+def test_the_manuals_query_and_the_export_keep_earlier_runs_apart(run, lab):
+    manual = (Path(__file__).parents[3] / "docs/programming/laboratory.md").read_text()
+    query = re.search(r"SELECT kind.*\n.*", manual)[0].replace("round = 30", "round = 2")
+    run("scaffold", seeds=[1, 2])
+    run("dpsgd", seeds=[3])
+    for number, release in enumerate(["0.6.0", "0.7.0", "0.7.0"], 1):
+        as_stored_by(release, number)
+    lab("export", "csv")
+    with open("lab-results/runs.csv", newline="") as file:
+        exported = [(row["algorithm"], row["revision"]) for row in csv.DictReader(file)]
+    assert exported == [
+        ("scaffold", "unknown (gossipd 0.6.0)"),
+        ("scaffold", "unknown (gossipd 0.7.0)"),
+        ("dpsgd", str(REVISIONS["dpsgd"])),
+    ]
+    with closing(sqlite3.connect("lab-results/results.sqlite")) as database:
+        assert [row[1] for row in database.execute(query)] == ["dpsgd", "scaffold", "scaffold"]
