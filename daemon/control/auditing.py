@@ -72,6 +72,28 @@ NewEntry = tuple[str, str, str, Mapping[str, Any]]
 
 
 @dataclass(slots=True)
+class Pending:
+    """An entry on its way into the log."""
+
+    entry: NewEntry
+    failed_call: Pending | None = None  # for an entry "failed": the call, which is written first
+    number: int = NO_ENTRY  # once it is written
+
+    def write(self, data_dir: Path) -> None:
+        """Raises OSError."""
+        who, action, job, details = self.entry
+        if self.failed_call is not None:
+            details = {"entry": self.failed_call.number, **details}
+        self.number = audit.append(data_dir, who, action, job, details)
+
+    def __str__(self) -> str:
+        who, action, job, details = self.entry
+        words = {"by": who, "job": job, **details}
+        listed = ", ".join(f"{key} {value}" for key, value in words.items() if value)
+        return f"{action} ({listed})"
+
+
+@dataclass(slots=True)
 class Auditor:
     """Records calls in the audit log of a data directory. If `is_strict` is false, a call goes on
     even if its entry cannot be written.
@@ -84,7 +106,7 @@ class Auditor:
     # By (caller, action, job): the time until which further reading needs no new entry.
     _read_until: dict[tuple[str, str, str], float] = field(default_factory=dict)
     # The entries that wait for room on the disk, oldest first.
-    _waiting: list[NewEntry] = field(default_factory=list)
+    _waiting: list[Pending] = field(default_factory=list)
 
     def around(self, method: Method, job: str) -> Method:
         """Wrap a method, so that its calls are recorded. `job` is 'NAME RUN' of the job that the
@@ -118,14 +140,14 @@ class Auditor:
         """
         who = WHO.get()
         now = trio.current_time()
-        entry_number = NO_ENTRY
+        call = None
         details = {key: _loggable(value) for key, value in arguments.items() if key in rule.shows}
         last_call, last_at = self._last.get((who, action), (None, now))
         is_recent = now - last_at <= REPEATS_S
         shares_last_entry = rule.is_repeated and last_call == (job, details) and is_recent
         if not shares_last_entry:
             is_needed = self.is_strict and not rule.is_always_possible
-            entry_number = await self._append(
+            call = await self._append(
                 action, job, details, is_needed=is_needed, may_wait=rule.is_possible_on_full_disk
             )
             self._last[who, action] = (job, details), now
@@ -133,12 +155,14 @@ class Auditor:
             yield
         except Exception as error:
             self._last.pop((who, action), None)  # the next try gets an entry of its own
-            if entry_number != NO_ENTRY:
+            if call is not None:
                 # Record only the error's kind, because its message may quote training data.
                 kind = error.data["kind"] if isinstance(error, RpcError) else type(error).__name__
-                await self._append(
-                    "failed", job, {"entry": entry_number, "error": kind}, is_needed=False
-                )
+                if call.number == NO_ENTRY:  # the call's entry waits, so this one follows it
+                    self._waiting.append(Pending((who, "failed", job, {"error": kind}), call))
+                else:
+                    failure = {"entry": call.number, "error": kind}
+                    await self._append("failed", job, failure, is_needed=False)
             raise
 
     async def _record_reading(self, action: str, job: str) -> None:
@@ -164,7 +188,8 @@ class Auditor:
             with trio.CancelScope(shield=True):
                 await self._try_waiting()
             if self._waiting:
-                log.error("the audit log cannot be written, so it lacks: %s", self._waiting)
+                entries = ", ".join(map(str, self._waiting))
+                log.error("the audit log cannot be written, so it lacks: %s", entries)
 
     async def _try_waiting(self) -> None:
         if self._waiting:
@@ -179,39 +204,41 @@ class Auditor:
         *,
         is_needed: bool,
         may_wait: bool = False,
-    ) -> int:
-        """Write an entry, and return its number. If that fails, raise RpcError if the entry
-        `is_needed`, and otherwise return NO_ENTRY. With `may_wait`, a full disk is no failure.
+    ) -> Pending | None:
+        """Write an entry, and return it. If that fails, raise RpcError if the entry
+        `is_needed`, and otherwise return None. With `may_wait`, a full disk is no failure.
         """
-        entry = WHO.get(), action, job, details
+        entry = Pending((WHO.get(), action, job, details))
         try:
-            return await trio.to_thread.run_sync(self._write, entry, limiter=_writer())
+            await trio.to_thread.run_sync(self._write, entry, limiter=_writer())
         except OSError as error:
             reason = f"the audit log cannot be written ({error.strerror or error})"
             is_full = is_disk_full(error)
             if not is_needed:
                 log.error("%s, so it lacks: %s", reason, entry)
-                return NO_ENTRY
+                return None
             if is_full and may_wait and len(self._waiting) < MAX_WAITING:
                 log.warning("%s, so this entry waits: %s", reason, entry)
                 called_at = datetime.now(UTC).isoformat(timespec="seconds")
-                self._waiting.append((WHO.get(), action, job, {**details, "called_at": called_at}))
-                return NO_ENTRY
+                waiting = Pending((WHO.get(), action, job, {**details, "called_at": called_at}))
+                self._waiting.append(waiting)
+                return waiting
             remedy = "free some space" if is_full else f"check {self.data_dir / audit.FILE}"
             raise RpcError(
                 Code.STORE_FAILED,
                 f"{reason}, so nothing was done; {remedy}",
                 kind="disk_full" if is_full else "store_failed",
             ) from None
+        return entry
 
-    def _write(self, entry: NewEntry) -> int:
-        """Write the waiting entries, and then this one. Returns its number. Raises OSError."""
+    def _write(self, entry: Pending) -> None:
+        """Write the waiting entries, and then this one. Raises OSError."""
         self._write_waiting()
-        return audit.append(self.data_dir, *entry)
+        entry.write(self.data_dir)
 
     def _write_waiting(self) -> None:
         while self._waiting:
-            audit.append(self.data_dir, *self._waiting[0])
+            self._waiting[0].write(self.data_dir)
             del self._waiting[0]
 
 

@@ -227,3 +227,23 @@ async def test_a_waiting_entry_needs_no_further_call(tmp_path, monkeypatch, is_s
                 await trio.sleep(0.001)
             nursery.cancel_scope.cancel()
     assert [entry["action"] for entry in audit.read(tmp_path)[0]] == ["export"]
+
+
+async def test_the_failure_of_a_waiting_call_follows_its_entry(tmp_path, monkeypatch, caplog):
+    auditor = Auditor(tmp_path)
+    rule = methods.declared()["model.export"].audit
+
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as full:
+        full.setattr(audit, "append", fail)
+        with pytest.raises(KeyError):
+            async with auditor.recorded("export", "", {"path": "/model", "best": False}, rule):
+                raise KeyError
+    assert "this entry waits: export (by unknown, path /model)" in caplog.text
+    async with auditor.recorded("later", "", {}, rule):
+        pass
+    entries = audit.read(tmp_path)[0]
+    assert [entry["action"] for entry in entries] == ["export", "failed", "later"]
+    assert entries[1]["details"] == {"entry": 1, "error": "KeyError"}
