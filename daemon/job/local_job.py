@@ -258,7 +258,9 @@ class LocalJob:
             nursery.start_soon(self.defaults.keep, self._supervisor.save, self._post)
             nursery.start_soon(self.dispatcher.follow_sites)
             nursery.start_soon(watch_absences, self.local)
-            nursery.start_soon(share_sizes, self.local, self.notices, self.board)
+            nursery.start_soon(
+                share_sizes, self.local, self.notices, self.board, self.defaults.has_weighting
+            )
             nursery.start_soon(
                 self.base.keep, lambda: self._has_learner and self._supervisor.may_run()
             )

@@ -14,9 +14,9 @@ daemon then chooses (`daemon.job.training.defaults`), and the first row that fit
 | otherwise | scaffold |
 
 With scaffold, peers are weighted by their numbers of records if the leader's script passes
-`samples` and the job names no weighting. With dpsgd, peers have equal weights: without the
-correction, weighting by records can lose accuracy. They also have equal weights with secure
-aggregation, where a large owner's update would hardly be hidden in the sum.
+`samples` and the job names no weighting. So are they if only that script's lack of a correction
+rules out scaffold. Other jobs with dpsgd keep equal weights. So do jobs with secure aggregation,
+where a large owner's update would hardly be hidden in the sum.
 """
 
 from __future__ import annotations
@@ -116,13 +116,16 @@ def choose(
         return plain, TOO_OLD.format(older_member) + condition
     if continued is not None:
         return continued, ""
+    chosen = corrected
+    reason = ""
     if script.uncorrected:
-        return plain, f"the leader's script cannot correct its gradients ({script.uncorrected})"
-    weighted = _with_algorithm(corrected, weighting="samples")
+        chosen = plain
+        reason = f"the leader's script cannot correct its gradients ({script.uncorrected})"
+    weighted = _with_algorithm(chosen, weighting="samples")
     may_weigh = WEIGHTING in keys and not job.privacy.secure_aggregation
     if script.has_samples and may_weigh and not problems_of(weighted):
-        return weighted, ""
-    return corrected, ""
+        return weighted, reason
+    return chosen, reason
 
 
 def without_correction(job: Job, keys: Collection[str]) -> Job:

@@ -63,17 +63,24 @@ def announced(job: Job, records: int) -> int:
     return max(1, min(MAX_RECORDS, records if weighs_records(job) else about(records)))
 
 
-def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
+def uses_median(job: Job, *, is_chosen: bool) -> bool:
+    """Whether a script that does not tell gossipd its size counts as the median of the known sizes.
+
+    Such a script claims 1, which gives it almost no weight. That claim stands only if the job has
+    asked for the weighting, and is not scaffold's. `is_chosen` is true if gossipd has chosen it
+    (`learner.job.defaults`), which it never does beside a robust rule.
+    """
+    is_default = is_chosen or job.algorithm.name == SCAFFOLD
+    return job.trains_script and is_default and not job.robust.active
+
+
+def counted(job: Job, claims: Mapping[Peer, int], *, is_chosen: bool = False) -> dict[Peer, int]:
     """Return the size that counts for each peer, from the sizes that the peers claim.
 
     With a robust rule against b Byzantine peers, the b largest claims are cut to the next largest
     claim, so such a peer counts no more than an honest one.
     """
-    # A script that does not tell gossipd its size claims 1, which would give it almost no weight.
-    # With scaffold, gossipd may have chosen this weighting unasked (`defaults`), so such a script
-    # counts as the median of the known sizes. With other algorithms, the job has asked for the
-    # weighting, and the claim stands. Scaffold never has a robust rule.
-    if job.trains_script and job.algorithm.name == SCAFFOLD:
+    if uses_median(job, is_chosen=is_chosen):
         known = [claim for claim in claims.values() if claim > 1] or [1]
         return {peer: claim if claim > 1 else median_low(known) for peer, claim in claims.items()}
     if not job.robust.active or not claims:

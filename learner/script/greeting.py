@@ -107,8 +107,8 @@ def warnings_for(job: Job, hello: Hello) -> list[str]:
 def privacy_warnings(job: Job, hello: Hello) -> list[str]:
     """List warnings about what a script reveals, and about its steps in a private job."""
     has_told_samples = hello.samples > 1  # `samples` is this peer's size, or 1 if unknown
-    # With scaffold, gossipd may have chosen this weighting itself, so the owner may not expect it.
-    if job.algorithm.name == SCAFFOLD and weighs_records(job) and has_told_samples:
+    # gossipd may have chosen this weighting itself, so the owner may not expect it.
+    if weighs_records(job) and has_told_samples:
         return [SAMPLES_ARE_SHARED.format(hello.samples)]  # such a job is never private
     if not job.privacy.active:
         return []

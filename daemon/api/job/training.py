@@ -134,7 +134,7 @@ def shares(job: LocalJob) -> dict[str, SiteShare]:
     provenance = job.provenance.current()
     claims = {peer: n for peer, n in sizes.claims.items() if counts_in_run(job, provenance, peer)}
     weighs_by_records = posted is not None and weighs_records(posted.job)
-    counts = counted(posted.job, claims) if posted is not None else {}
+    counts = counted(posted.job, claims, is_chosen=sizes.is_chosen) if posted is not None else {}
     return {
         peer: {
             "name": job.local.name_of(peer),

@@ -13,6 +13,8 @@ Rules kept here:
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
@@ -22,7 +24,9 @@ from daemon.job.state.topics import RECORDS
 from learner.job import sizes
 
 
-async def share_sizes(local: LocalPeer, notices: Notices, board: JobBoard) -> None:
+async def share_sizes(
+    local: LocalPeer, notices: Notices, board: JobBoard, has_chosen_weighting: Callable[[], bool]
+) -> None:
     """Announce this peer's number of records, and keep `local.sizes` current, until cancelled."""
     while True:
         site_sizes = SiteSizes()
@@ -30,7 +34,9 @@ async def share_sizes(local: LocalPeer, notices: Notices, board: JobBoard) -> No
         if posted is not None and sizes.are_announced(posted.job):
             _announce_own_size(local, notices, posted)
             claims = notices.read(RECORDS, posted.run)
-            site_sizes = SiteSizes(local.overlay.my_id, claims, sizes.counted(posted.job, claims))
+            is_chosen = has_chosen_weighting()
+            counted = sizes.counted(posted.job, claims, is_chosen=is_chosen)
+            site_sizes = SiteSizes(local.overlay.my_id, claims, counted, is_chosen)
         if site_sizes != local.sizes:
             local.sizes = site_sizes
             local.touch()

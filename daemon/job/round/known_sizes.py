@@ -10,9 +10,8 @@ import trio
 
 from daemon.job.round.work import Work
 from daemon.job.state.local_peer import LocalPeer
-from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
-from learner.job.sizes import are_announced, weighs_records
+from learner.job.sizes import are_announced, uses_median, weighs_records
 
 # How long the first round waits for missing sizes. A later size counts from the next round on.
 NOTICE_SPREAD_S = 3.0  # the time that a notice needs to pass through the network
@@ -43,7 +42,7 @@ class KnownSizes:
         job = self._job
         # If a script gives no size, `samples` is at most 1.
         if weighs_records(job) and job.trains_script and local.progress.data.samples <= 1:
-            has_median = job.algorithm.name == SCAFFOLD  # see `learner.job.sizes.counted`
+            has_median = uses_median(job, is_chosen=local.sizes.is_chosen)
             weight_in_words = "the median of the peers that do" if has_median else "one"
             await work.warn(UNCOUNTED, NO_SAMPLES.format(weight_in_words))
         began = trio.current_time()

@@ -26,6 +26,7 @@ class SiteSizes:
     - `claims`: the number that each site has announced, by peer id, including this peer.
     - `counted`: the numbers that the weights use. They can differ from the claims, as when a robust
       rule cuts the largest ones (`learner.job.sizes.counted`).
+    - `is_chosen`: whether gossipd has chosen the job's weighting.
 
     Both mappings are empty if the job shares no numbers. A partner without a valid claim counts as
     one record.
@@ -34,6 +35,7 @@ class SiteSizes:
     me: str = ""
     claims: Mapping[str, int] = field(default_factory=dict)
     counted: Mapping[str, int] = field(default_factory=dict)
+    is_chosen: bool = False
 
     @property
     def total(self) -> int:

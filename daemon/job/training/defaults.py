@@ -77,8 +77,7 @@ class Choice:
     - `length`: what the leader's file says about a run's length. None from release 0.5.0, which
       does not send it.
     - `mixes_with_all`: true if a small network mixes all with all (`learner.job.plans`).
-    - `scales_steps`: true if `scaffold` may shorten the optimizer's steps (`learner.job.damping`).
-      All releases since 0.7.0 set it.
+    - `scales_steps`: all releases since 0.7.0 set it. That release scales learning rates only then.
     """
 
     keys: tuple[str, ...] = ()
@@ -168,6 +167,11 @@ class Defaults:
     def current(self) -> Choice | None:
         """Return the choice for the current run; None if the leader has announced none."""
         return choice_of(self._notices, self._board.posted)
+
+    def has_weighting(self) -> bool:
+        """Whether gossipd has chosen how the current run weights its peers."""
+        choice = self.current()
+        return choice is not None and WEIGHTING in choice.keys
 
     def choose(
         self, job: Job, runs: Sequence[SavedRun], script: ScriptTraits | None = None

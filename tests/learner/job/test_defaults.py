@@ -78,7 +78,7 @@ def test_a_job_whose_checks_refuse_scaffold_gets_dpsgd(sections, word):
 
 def test_so_does_one_with_a_script_or_a_member_that_cannot_correct():
     *algorithm, reason = chosen(script_job(), ScriptTraits("no optimizer", has_samples=True))
-    assert algorithm == ["dpsgd", "equal"]
+    assert algorithm == ["dpsgd", "samples"]
     assert "no optimizer" in reason
     *algorithm, reason = chosen(script_job(), older_member="ann")
     assert algorithm == ["dpsgd", "equal"]
@@ -133,6 +133,11 @@ def test_dpsgd_goes_on_from_scaffold_and_not_the_other_way():
 def test_with_scaffold_a_script_without_samples_counts_as_the_median(algorithm, claims, counts):
     job = script_job(algorithm={"name": algorithm, "weighting": "samples"})
     assert list(counted(job, dict(enumerate(claims))).values()) == counts
+
+
+def test_so_it_does_with_dpsgd_if_gossipd_has_chosen_the_weighting():
+    job = script_job(algorithm={"name": "dpsgd", "weighting": "samples"})
+    assert counted(job, {"a": 9000, "b": 1}, is_chosen=True) == {"a": 9000, "b": 9000}
 
 
 @pytest.mark.parametrize(
