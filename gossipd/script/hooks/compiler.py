@@ -8,7 +8,8 @@ is wrapped in `uncompiled`.
 The documented forward hooks cannot do that: the compiler notices a global forward hook, and a hook
 on a single module gets into the copies and the TorchScript that a script saves.
 
-That attribute, `skip_code` and `_disable_dynamo` are undocumented, so only this module uses them.
+That attribute, `skip_code`, `_disable_dynamo` and `get_eval_frame_callback` are undocumented, so
+only this module uses them.
 """
 
 from __future__ import annotations
@@ -58,6 +59,13 @@ def passed_over(function: F) -> F:
     if _is_loaded():
         sys.modules["torch._dynamo"].eval_frame.skip_code(function.__code__)
     return function
+
+
+def has_compiled_caller() -> bool:
+    """Whether the compiler would trace a function that is called now. Only a caller that is
+    `passed_over` gets the answer, if this function is too: `uncompiled` turns the compiler off."""
+    frames = sys.modules["torch"]._C._dynamo.eval_frame  # noqa: SLF001
+    return frames.get_eval_frame_callback() is not None
 
 
 def hide_methods(cls: type, *names: str) -> None:

@@ -71,7 +71,8 @@ class GradientHooks:
         if callable(closure := options.get("closure")):
             return arguments, options | {"closure": self._wrap_closure(optimizer, closure)}
         if len(arguments) > 1 and callable(arguments[1]):
-            return (optimizer, self._wrap_closure(optimizer, arguments[1]), *arguments[2:]), options
+            closure = self._wrap_closure(optimizer, arguments[1])
+            return (arguments[0], closure, *arguments[2:]), options
         self._on_gradients(optimizer)
         return None
 

@@ -27,7 +27,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
-from gossipd.script.hooks.compiler import passed_over, uncompiled, uncompiled_lazily
+from gossipd.script.hooks.compiler import (
+    has_compiled_caller,
+    passed_over,
+    uncompiled,
+    uncompiled_lazily,
+)
 
 if TYPE_CHECKING:
     from torch.optim import Optimizer
@@ -54,6 +59,7 @@ class _Hook:
 _listeners: dict[int, weakref.ref[StepListener]] = {}  # by the listener's id
 # By optimizer: its registered and its pending hooks.
 _hooks: weakref.WeakKeyDictionary[Any, list[_Hook]] = weakref.WeakKeyDictionary()
+_compiled: weakref.WeakSet[Any] = weakref.WeakSet()  # see `has_compiled_step`
 
 
 def listen_to_steps(listener: StepListener) -> None:
@@ -62,6 +68,26 @@ def listen_to_steps(listener: StepListener) -> None:
     key = id(listener)
     remove = _listeners.pop  # the callback may run at exit, when the module's globals are gone
     _listeners[key] = weakref.ref(listener, lambda _: remove(key, None))
+
+
+@functools.cache
+def watch_for_compiled_steps() -> None:
+    """Make `has_compiled_step` work from now on. Call this only once an optimizer exists."""
+    from torch.optim.optimizer import register_optimizer_step_pre_hook
+
+    _hook_all_optimizers()  # the compiler stops tracing the hooks at that first one
+    passed_over(has_compiled_caller)
+    register_optimizer_step_pre_hook(passed_over(_note_if_compiled))
+
+
+def has_compiled_step(optimizer: Any) -> bool:
+    """Whether the optimizer's running step, or an earlier one, runs under `torch.compile`."""
+    return optimizer in _compiled
+
+
+def _note_if_compiled(optimizer: Optimizer, *_: Any) -> None:
+    if has_compiled_caller():
+        _compiled.add(optimizer)
 
 
 def runs_hooks(optimizer: Any) -> bool:

@@ -9,20 +9,24 @@ Rules kept here:
 - the clock is read at most once a step, so no turn ends between accumulated batches;
 - if the script has several processes, the first process reads the clock, and broadcasts the step of
   the next check. A turn of n steps takes about 1.5·log₂ n such broadcasts;
-- the learning rate is changed only within `optimizer.step`, so the script's schedulers, logs and
-  checkpoints see the script's own rate. Without a known optimizer, each step is scaled afterwards.
+- the script's optimizer is never changed. Its step runs on a stand-in with scaled rates, so hooks,
+  closures, schedulers and checkpoints see the script's own rate, also after an exception;
+- a compiled step keeps its rate, because another one would compile it again. The learner then does
+  all of the scaling. Without a known optimizer, each step is scaled afterwards.
 """
 
 from __future__ import annotations
 
 import copy
 import math
+from collections import UserDict
 from collections.abc import Callable, Iterable
 from time import monotonic
 from typing import Any
 
+from gossipd.script.hooks.gradient_hooks import Arguments
 from gossipd.script.hooks.optimizers import Optimizers, weights_in
-from gossipd.script.hooks.step_hooks import hook_steps
+from gossipd.script.hooks.step_hooks import has_compiled_step, hook_steps, watch_for_compiled_steps
 from gossipd.script.processes.ranks import Ranks
 
 # The steps until the next check are at most this multiple of the turn's steps so far. A GPU queues
@@ -78,8 +82,6 @@ class RateScaler:
         self._optimizers = optimizers
         self._factor = 1.0
         self._hooked: list[Any] = []  # the optimizers that got the hooks at the turn's beginning
-        # During a step: each parameter group, with the script's own rate.
-        self._original_rates: list[tuple[dict[str, Any], Any]] = []
 
     def begin_turn(self, factor: float, parameters: Iterable[Any]) -> None:
         """Multiply the learning rate by `factor` from now on. The factor stays 1 unless all trained
@@ -94,31 +96,46 @@ class RateScaler:
         if not trained <= weights_in(optimizers.all):
             return
         self._factor = factor
+        watch_for_compiled_steps()
         for optimizer in optimizers.all:
-            hook_steps(optimizer, self._scale, self._restore)
+            hook_steps(optimizer, self._scale)
         self._hooked = optimizers.all
 
     def end_turn(self) -> float:
         """Return to the script's own rate. Returns the factor that the turn's steps had."""
-        self._restore()
         factor = self._factor
         self._factor = 1.0
         # If the script has replaced an optimizer during the turn, the new optimizer had no hooks.
         is_replaced = self._optimizers is not None and self._optimizers.all != self._hooked
-        return 1.0 if is_replaced else factor
+        return 1.0 if is_replaced or self._is_compiled else factor
 
-    def _scale(self, optimizer: Any, *_: Any) -> None:
-        self._restore()  # if the last step has raised an error, its rate was not restored
-        if self._factor == 1:
-            return
-        for group in optimizer.param_groups:
-            self._original_rates.append((group, group["lr"]))
-            group["lr"] = group["lr"] * self._factor
+    @property
+    def _is_compiled(self) -> bool:
+        return any(map(has_compiled_step, self._hooked))
 
-    def _restore(self, *_: Any) -> None:
-        while self._original_rates:
-            group, rate = self._original_rates.pop()
-            group["lr"] = rate
+    def _scale(
+        self, optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]
+    ) -> Arguments | None:
+        """The pre-hook of `step`. It replaces the first argument, which is the optimizer itself."""
+        if self._factor == 1 or self._is_compiled:
+            return None
+        stand_in = object.__new__(type(optimizer))
+        vars(stand_in).update(vars(optimizer))  # so both have the same state
+        stand_in.param_groups = [
+            _ScaledGroup(group, self._factor) for group in optimizer.param_groups
+        ]
+        return (stand_in, *arguments[1:]), options
+
+
+class _ScaledGroup(UserDict[str, Any]):
+    """A view of a parameter group with a scaled rate. It shows a rate that a closure sets too."""
+
+    def __init__(self, group: dict[str, Any], factor: float) -> None:
+        self.data = group
+        self._factor = factor
+
+    def __getitem__(self, key: str) -> Any:
+        return self.data[key] * self._factor if key == "lr" else self.data[key]
 
 
 class StepScaler:
