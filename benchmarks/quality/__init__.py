@@ -1,1 +1,1 @@
-"""The quality of the default algorithm, beside FedAvg, release 0.6.0 and pooled training."""
+"""The quality of the default algorithm, beside FedAvg, release 0.7.0 and pooled training."""

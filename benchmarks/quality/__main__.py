@@ -1,17 +1,19 @@
-"""Compare the default algorithm with FedAvg and release 0.6.0, at equal steps and turns.
+"""Compare the default algorithm with FedAvg and release 0.7.0, at equal steps and turns.
 
     python -m benchmarks.quality --data DIR [--tasks NAME …] [--methods NAME …] [--results FILE]
 
 DIR has MNIST/raw and banking-questions. Fashion-MNIST is from Debian's dataset-fashion-mnist, and
-0.6.0 from the git history. The laboratory runs a real script for each owner, without the guard. All
+0.7.0 from the git history. The laboratory runs a real script for each owner, without the guard. All
 methods get the same splits, first weights and batches. Each task has a constant and a linearly
 falling rate, and two exchanges: whole models every 10 steps, and 3 bits a weight every 30.
 
 `pooled` is one script with all records and the batches of all owners. `undamped` is the default
 with its damping held at 1. With --results, an interrupted measurement goes on where it stopped.
 
-Exit code 1 if the default's mean is behind a baseline by more than 2 points (5 % of an error), and
-by more than that baseline's seeds differ.
+The exchange `overlap` has whole models every 30 steps, 20 of which are taken during the exchange.
+
+Exit code 1 if the default is behind FedAvg by more than 2 points (5 % of an error) in more than
+four cases, or in one with IID data; if it collapses; or if its mean accuracy is below 0.7.0's.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ from benchmarks.quality.tasks import TASKS, steps_of
 from cli.local.daemons import interrupt_on_sigterm
 
 ROOT = Path(__file__).parents[2]
-RELEASE_COMMIT = "623938d7"
+RELEASE_COMMIT = "b7cd5bc0"
 
 
 def parse(argv: list[str] | None) -> argparse.Namespace:
@@ -85,7 +87,7 @@ def unpack_release(folder: Path) -> Path:
     """Put the release into a folder, with today's tasks."""
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", RELEASE_COMMIT])
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    shutil.copytree(Path(__file__).parent, folder / "benchmarks" / "quality")
+    shutil.copytree(Path(__file__).parent, folder / "benchmarks" / "quality", dirs_exist_ok=True)
     return folder
 
 

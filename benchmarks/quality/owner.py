@@ -9,8 +9,10 @@ from pathlib import Path
 
 import numpy
 import torch
+import torch._dynamo  # optimizers need it; here, it is imported once for all owners
 
 import gossipd
+import gossipd.attaching
 
 
 def main(run_json: str, records_file: str) -> None:

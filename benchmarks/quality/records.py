@@ -34,6 +34,9 @@ PACKAGES = (
     "multiprocessing", "tkinter", "http", "urllib", "importlib", "json", "turtledemo", "re",
 )  # fmt: skip
 FEATURES = 10
+LABEL_FEATURES = 32
+LABEL_CLASSES = 5
+UNLABELLED = -100  # `cross_entropy` ignores this target
 MAX_SPLIT_TRIES = 10_000
 
 
@@ -196,6 +199,21 @@ def measurements(_data: Path, owners: int, seed: int) -> Records:
     deciles = y[:count].argsort().argsort() * 10 // count
     parts = by_dirichlet(deciles, owners, alpha=0.3, seed=seed)
     return Records(x[:count], y[:count], x[count:], y[count:], parts)
+
+
+def partial_labels(_data: Path, owners: int, seed: int) -> Records:
+    """Each record has a class in as many tasks as there are owners, int64 [n, owners], by a linear
+    rule. An owner knows only the labels of its own task; the others are UNLABELLED."""
+    count = 1000 * owners
+    random = torch.Generator().manual_seed(seed)
+    x = torch.randn(count + 2000, LABEL_FEATURES, generator=random)
+    rules = torch.randn(owners, LABEL_FEATURES, LABEL_CLASSES, generator=random)
+    y = (x @ rules).argmax(2).T
+    parts = _consecutive([count // owners] * owners)
+    known = torch.full((count, owners), UNLABELLED)
+    for owner, rows in enumerate(parts):
+        known[rows, owner] = y[rows, owner]
+    return Records(x[:count], known, x[count:], y[count:], parts)
 
 
 def _consecutive(sizes: list[int]) -> list[Rows]:

@@ -8,13 +8,14 @@ from pathlib import Path
 
 POOLED = "pooled"
 FEDAVG = "fedavg"
-RELEASE = "0.6.0"
+RELEASE = "0.7.0"
 DEFAULT = "default"
 UNDAMPED = "undamped"
 METHODS = (POOLED, FEDAVG, RELEASE, DEFAULT, UNDAMPED)
 RATES = ("constant", "falling")
 # The steps of a turn, and gossipd's bits for each weight. FedAvg always sends whole models.
-EXCHANGES = {"whole": (10, 0.0), "planned": (30, 3.0), "whole-30": (30, 0.0)}
+EXCHANGES = {"whole": (10, 0.0), "planned": (30, 3.0), "whole-30": (30, 0.0), "overlap": (30, 0.0)}
+OVERLAP_STEPS = 20  # of the exchange "overlap". FedAvg has none
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,6 +89,31 @@ class Transformer(nn.Module):
         return logits
 
 
+class InBfloat16(nn.Module):
+    """A perceptron whose weights have 16 bits."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.layers = perceptron(196, 32).bfloat16()
+
+    def forward(self, pictures: Tensor) -> Tensor:
+        logits: Tensor = self.layers(pictures.bfloat16())
+        return logits.float()
+
+
+class OneHeadPerOwner(nn.Module):
+    """One hidden layer, and a head for each owner's task."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.body = nn.Sequential(nn.Linear(records.LABEL_FEATURES, 64), nn.ReLU())
+        self.heads = nn.ModuleList(nn.Linear(64, records.LABEL_CLASSES) for _ in range(OWNERS))
+
+    def forward(self, inputs: Tensor) -> Tensor:
+        hidden = self.body(inputs)
+        return torch.stack([head(hidden) for head in self.heads], 1)
+
+
 def adamw(model: nn.Module, rate: float) -> Optimizer:
     """AdamW with PyTorch's defaults."""
     return torch.optim.AdamW(model.parameters(), rate, fused=True)
@@ -139,6 +164,9 @@ class Task:
 digits = records.pictures
 fashion = partial(records.pictures, is_fashion=True)
 _of_ten = partial(Task, model=deep_perceptron, rate=0.02, optimizer=sgd, batch=16, owners=10)
+_of_three_alike = partial(
+    Task, partial(digits, alpha=1000), partial(perceptron, 196, 64, 64), batch=16, owners=3
+)
 TASKS = {
     "one-class": _of_ten(partial(fashion, classes=1)),
     "two-classes": _of_ten(partial(fashion, classes=2)),
@@ -209,6 +237,22 @@ LATER_TASKS = {
         lambda model, rate: torch.optim.Adagrad(model.parameters(), rate),
         owners=2,
     ),
+    "iid-sgd": _of_three_alike(rate=0.001, optimizer=sgd, steps=510),
+    "iid-heavy": _of_three_alike(
+        rate=0.001,
+        optimizer=lambda model, rate: torch.optim.SGD(model.parameters(), rate, 0.99),
+        steps=300,
+    ),
+    "iid-adam": _of_three_alike(rate=0.001, optimizer=adam, steps=300),
+    "bfloat16": Task(
+        partial(digits, alpha=0.3),
+        InBfloat16,
+        0.01,
+        lambda model, rate: torch.optim.SGD(model.parameters(), rate, 0.9),
+        owners=3,
+        steps=420,
+    ),
+    "partial-labels": Task(records.partial_labels, OneHeadPerOwner, 0.05, sgd, steps=300),
 }
 TASKS |= LATER_TASKS
 
@@ -276,4 +320,4 @@ class Script:
             return None
         if self._task.scores_loss:
             return float(self._task.loss(outputs, self._data.test_y))
-        return 100 * float((outputs.argmax(1) == self._data.test_y).double().mean())
+        return 100 * float((outputs.argmax(-1) == self._data.test_y).double().mean())

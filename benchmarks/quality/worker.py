@@ -16,7 +16,7 @@ from unittest.mock import patch
 
 import torch
 
-from benchmarks.quality.runs import EXCHANGES, FEDAVG, POOLED, UNDAMPED, Run, record
+from benchmarks.quality.runs import EXCHANGES, FEDAVG, OVERLAP_STEPS, POOLED, UNDAMPED, Run, record
 from benchmarks.quality.tasks import TASKS, owners_of
 from learner.job.reading import job_from_table
 from learner.lab import Script, run_script
@@ -34,10 +34,14 @@ def simulate(run: Run, data: Path) -> float | None:
         "training": {"rounds": run.steps // turn_steps, "local_steps": turn_steps, "guard": False},
         "plan": {"bits": bits} if bits else {"auto": True},
     }
+    if run.exchange == "overlap" and run.method != FEDAVG:
+        table["plan"] = {"overlap": OVERLAP_STEPS}
     job = job_from_table(table, source=run.method)
     kind = {POOLED: "local", FEDAVG: "federated"}.get(run.method, "gossip")
     damping = (
-        patch("learner.job.damping.MIN_DAMPING", 1.0) if run.method == UNDAMPED else nullcontext()
+        patch("learner.algorithms.scaffold_outer.MIN_DAMPING", 1.0)
+        if run.method == UNDAMPED
+        else nullcontext()
     )
     with damping, tempfile.TemporaryDirectory(prefix="gossipd-") as folder:
         records = Path(folder, "records.pt")  # each owner would need a second to prepare them

@@ -21,17 +21,29 @@ def results_of(task, **scores):
 @pytest.mark.parametrize(
     ("task", "fedavg", "default", "holds"),
     [
-        ("cnn", [90, 90], [88, 89], True),
-        ("cnn", [90, 90], [87, 88], False),
-        ("cnn", [88, 92], [87, 88], True),
+        ("iid-sgd", [90, 90], [88, 89], True),
+        ("iid-sgd", [88, 92], [87, 88], False),
+        ("cnn", [90, 90], [87, 88], True),
         ("cnn", [90, 90], [99, None], False),
-        ("gan", [1.0, 1.0], [1.0, 1.08], True),
-        ("gan", [1.0, 1.0], [1.1, 1.08], False),
+        ("cnn", [10, 90], [99, 10], True),
+        ("gan", [1.0, 1.0], [1.1, 1.08], True),
         ("gan", [1.0, 1.0], [0.1, None], False),
     ],
 )
-def test_the_default_may_be_behind_by_the_bound_or_the_spread(task, fedavg, default, holds):
+def test_the_default_must_not_collapse_or_be_behind_with_iid_data(task, fedavg, default, holds):
     assert print_report(results_of(task, fedavg=fedavg, default=default)) == holds
+
+
+@pytest.mark.parametrize(("error", "holds"), [(1.04, True), (1.06, False)])
+def test_the_default_may_be_behind_in_four_cases(error, holds):
+    results = results_of("gan", fedavg=[1.0], default=[error])
+    for task in "cnn", "words", "dropout", "adagrad":
+        results |= results_of(task, fedavg=[90], default=[87])
+    assert print_report(results) == holds
+
+
+def test_the_default_must_keep_the_mean_accuracy_of_the_release():
+    assert not print_report(results_of("cnn", fedavg=[80], default=[90], **{"0.7.0": [91]}))
 
 
 def test_finished_runs_are_not_repeated(tmp_path, capsys):
