@@ -55,6 +55,7 @@ class Counting(TorchDispatchMode):
         super().__init__()  # type: ignore[no-untyped-call]
         self.kernels = Counter[str]()
         self.copies = Counter[str]()
+        self.moved_bytes = 0  # that the kernels read and write
 
     def __torch_dispatch__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         result = func(*args, **(kwargs or {}))
@@ -67,7 +68,17 @@ class Counting(TorchDispatchMode):
             self.copies[name] += count
         else:
             self.kernels[name] += count
+            self.moved_bytes += _moved_bytes(name, args, result)
         return result
+
+
+def _moved_bytes(name: str, arguments: Any, result: Any) -> int:
+    """Count each argument as read, and the result as written. A copy does not read its target."""
+    read = arguments[1:] if name in ("copy_", "_foreach_copy_") else arguments
+    written = arguments[0] if name.endswith("_") else result
+    if name == "copy_" and written.data_ptr() == read[0].data_ptr():
+        return 0  # torch skips a copy onto itself
+    return sum(leaf.nbytes for leaf in tree_leaves([read, written]) if isinstance(leaf, Tensor))
 
 
 def _is_fast(arguments: Any) -> bool:

@@ -68,7 +68,9 @@ class RoundMetrics(RoundFigures):
     ]
     steps_s: NotRequired[Annotated[float, "a script's seconds in the round's steps"]]
     plan: NotRequired[Annotated[ExchangePlan, "unless it is that of a job without a plan"]]
-    step_factor: NotRequired[Annotated[float, "by which `scaffold` has shortened the steps"]]
+    step_factor: NotRequired[
+        Annotated[float, "by which `scaffold` has shortened the steps' change"]
+    ]
     exchange_round: NotRequired[
         Annotated[
             int, "if this round had no exchange: the later round whose exchange has its steps"

@@ -67,8 +67,6 @@ class FitCorrection:
 
     def __init__(self, *, why_off: str = "") -> None:
         """`why_off` is the reason why the correction is switched off, or '' if it is on."""
-        self.step_factor = 1.0  # multiplies the length of each corrected step; the learner sets it
-        self.optimizer_kind = ""  # "sgd", "adaptive" or '', for the learner's choice of that factor
         # NO_EXAMPLES stays the reason unless the early fit trains, and `_end_fit` replaces it.
         self.why_uncorrected = why_off or NO_EXAMPLES
         """Why the gradients cannot be corrected; '' once the early fit has matched all weights. The
@@ -166,7 +164,6 @@ class FitCorrection:
             return OTHER_START
         correction = GradientCorrection(optimizers, lambda: weights, current_ranks())
         correction.begin_turn(self._correction_of(weights, start))
-        correction.step_factor = self.step_factor if self._corrects_turn else 1.0
         correction.join_step(optimizer)  # the optimizer's first step has begun already
         self._fit_optimizer = _FitOptimizer(optimizer, weights, matching, correction)
         return ""
@@ -186,7 +183,6 @@ class FitCorrection:
 
     def _end_fit(self, returned: list[Array]) -> None:
         """Keep the mean gradient of a fit, or report why it cannot be used."""
-        self.optimizer_kind = ""
         reason = self._obstacle or self._store_matches_and_mean(returned)
         if self._is_early_fit:
             self.why_uncorrected = reason
@@ -227,7 +223,6 @@ class FitCorrection:
 
         # `_mean` is in the order of the arrays. Unmatched arrays get zeros.
         self._matches = matches
-        self.optimizer_kind = fit_optimizer.correction.optimizer_kind
         array_places = _slices([array.size for array in start])
         self._mean = np.zeros(array_places[-1].stop, np.float32)
         for match, place in zip(matches, weight_places, strict=True):

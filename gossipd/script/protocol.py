@@ -17,8 +17,8 @@ Messages from the script:
 - left: the script has ended during an overlap, and drops that overlap's steps. Only a script of
   several processes sends this, in place of the next `done`. Its field `ends` is true;
 - written: the answer to `write`. For `scaffold`, `gradient` is true if the turn's mean gradient was
-  written too, and `optimizer` is 'sgd', 'adaptive' or '' (`gossipd.script.correction.step_scale`);
-- undone: the answer to `undo`;
+  written too, and `waits` is true if the script takes no step before it gets `proceed`;
+- loaded, undone: the answers to `proceed` and to `undo`;
 - figures: the answer to `evaluate` (`gossipd.script.metrics.evaluations`).
 
 The fields of `done`:
@@ -53,13 +53,14 @@ Messages from the learner:
 - turn: train one turn. `gossipd.script.transport.requests.Turn` explains each field;
 - write: write the weights to the segment `model`. This follows a `done` with at least one step.
   `gossipd.script.transport.requests.Snapshot` explains the fields;
+- proceed: load the edited weights, and begin the overlap;
 - undo: sent in place of `write` if the learner rejects the turn (`learner.script.outliers`);
 - evaluate: evaluate the model;
 - pause, resume: the owner pauses or resumes the training;
 - say: print the text in `reason` for the script's owner;
 - finish: the job has ended, and `reason` says why.
 
-The messages turn, undo, evaluate and finish also describe the weights in the segment `model`:
+The messages turn, proceed, undo, evaluate and finish also describe the segment `model`:
 - `model`: a number that identifies these weights. If it is new to the script, the script loads
   them before it handles the message;
 - `changed`: the ranges [start, stop] of the flat vector to load;

@@ -37,7 +37,7 @@ from torch import Tensor
 from learner.algorithms.base import Algorithm, Memory
 from learner.algorithms.round import Round
 from learner.algorithms.scaffold import HISTORY, OF_THE_MESSAGE, Scaffold, ScaffoldRound
-from learner.algorithms.scaffold_evidence import Gains
+from learner.algorithms.scaffold_gains import Gains
 from learner.algorithms.scaffold_passes import CAP, KEPT, Vectors
 from learner.job.fields import Field
 from learner.kernels.blocks import ZEROS, Block, Blocks, Floats, Halves
@@ -48,10 +48,9 @@ from learner.training.local_training import CORRECTION_DTYPE
 T = TypeVar("T")
 # The name of the joint weights z in the algorithm's memory, float32 [1, w].
 START = "start"
-# The entries of `scaffold`'s memory that come from this peer's own steps. The rest must
-# be the same at all members. `learner.algorithms.scaffold` lists all entries.
-OWN = ("correction", "capped", "norm", "scaling")
-NO_CAP = 0.0  # for `kernels.correct`
+# The entries of `scaffold`'s memory that may differ between the members. The rest must be the same
+# at all of them. `learner.algorithms.scaffold` lists all entries.
+OWN = ("correction", "capped", "norm", "damping", "step_factor")
 
 
 class JointMean(Protocol):
@@ -205,7 +204,7 @@ class _CompiledPasses:
 
         return torch.tensor([[math.sqrt(math.fsum(self._round.blocks.map(mix)))]])
 
-    def update(self, vectors: Vectors, share: Tensor, *, is_capped: bool) -> Gains:
+    def update(self, vectors: Vectors, share: Tensor) -> Gains:
         start = self._round.blocks.array(vectors.start)
         gradient = self._round.blocks.array(vectors.gradient)
         correction = self._round.blocks.array(vectors.correction)
@@ -216,9 +215,9 @@ class _CompiledPasses:
         tracker_share = float(share)
 
         def update_block(block: Block, mixed: Floats) -> tuple[float, float, float]:
-            """Set the momentum to mixed − z, and z to `mixed`. Then update the correction, and
+            """Update the momentum, and set z to `mixed`. Then update the correction, and
             return the sums with which `Gains` compares it with the old one."""
-            kernels.move(start[block.part], momentum[block.part], mixed)
+            kernels.move(start[block.part], momentum[block.part], mixed, mean_tracker[block.index])
             sent_tracker = self._mean.own_tracker(block)
             return kernels.correct(
                 correction[block.part],
@@ -228,7 +227,7 @@ class _CompiledPasses:
                 _contiguous(gradient, block),
                 tracker_share,
                 KEPT,
-                CAP if is_capped else NO_CAP,
+                CAP,
             )
 
         sums = self._round.mix_model(self._mean, update_block)

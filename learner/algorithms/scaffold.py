@@ -7,19 +7,15 @@ local steps", 2023). With d the mean of a round's own gradients, a peer sends th
 beside its model, and computes c ← λc + Σ_j W_ij (t_j − t_i). λ is `KEPT`. The corrections of all
 peers add up to zero.
 
-An *outer momentum* works over rounds instead of steps: each round repeats the fraction beta of
-the mixed model's last move (Nesterov's method; Douillard et al., "DiLoCo", 2023). That makes up for
-a peer's batch being smaller than the batch of all peers together. The momentum follows the mixed
-model, so it has no owner's bias. The repeated move, the lookahead, is made in the next round's
-first step. So a mixed model is a plain average, and keeps the bounds that a script clamps to.
+Adam normalizes gradients, so where a weight's own gradient is near zero, even a tiny c would move
+it at full speed. So c is *capped*, for each weight, at a multiple of |d|. It also comes from the
+last round, and may be out of date. So `scaffold_gains` weakens it where it keeps changing.
 
-Three safeguards keep this stable:
-- Adam normalizes gradients, so where a weight's own gradient is near zero, even a tiny c would move
-  it at full speed. So c is *capped*, for each weight, at a multiple of |d|.
-- c and the momentum come from the last round, and may be out of date. So `scaffold_evidence` adapts
-  beta, and the *gain* (0 to 1) that scales each tensor's correction.
-- If successive mean gradients oppose each other, the peers shorten their steps by a `Scaling`
-  (`learner.job.damping`). SGD with shortened steps needs no cap, and has the largest beta.
+An *outer momentum* works over rounds instead of steps: each round repeats the fraction beta of
+the mixed model's last move (Nesterov's method; Douillard et al., "DiLoCo", 2023). The momentum
+follows the mixed model, so it has no owner's bias. The repeated move, the lookahead, is made in the
+next round's first step. So a mixed model is a plain average, and keeps the bounds that a script
+clamps to. `scaffold_outer` chooses beta, and the damping that shortens the change of a round.
 
 Rules kept here:
 - d comes from real gradients, and is divided by the steps that were really taken;
@@ -35,7 +31,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import replace
 from functools import lru_cache, partial
 
 import torch
@@ -45,23 +40,25 @@ from torch.nn.functional import pad
 from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read, shifted
 from learner.algorithms.base import Algorithm, Memory, is_built_in
 from learner.algorithms.round import Round, edit_pieces, places
-from learner.algorithms.scaffold_evidence import (
-    MAX_BETA,
-    Gains,
-    judge_model,
+from learner.algorithms.scaffold_gains import Gains
+from learner.algorithms.scaffold_outer import (
+    MIN_DAMPING,
+    Evidence,
+    agreement_of,
+    next_damping_and_beta,
+    shorten,
 )
 from learner.algorithms.scaffold_passes import KEPT, Passes, Vectors, WholePasses, norm_of
 from learner.job import settings as job
-from learner.job.damping import KINDS, SGD, Scaling
+from learner.job.damping import UNKNOWN
 from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, TRAINED_MODEL, exact
 from learner.job.plans import overlap_share
-from learner.model.fragments import take_to_cpu
+from learner.model.fragments import Ranges, take_to_cpu
 from learner.model.sent_values import SentValues
 from learner.training.local_training import (
     Correction,
     CorrectsGradients,
     LocalTraining,
-    ScalesSteps,
 )
 
 SAMPLE_VALUES = 1 << 15  # the most weights in a `sample_of`, on which the checks are computed
@@ -81,21 +78,25 @@ TINY = torch.finfo(torch.float32).tiny  # added to avoid log(0) and division by 
 # The entries of the algorithm's memory. Those of HISTORY have one value for each of the w exchanged
 # weights, bfloat16 [n, w]; they begin at zero:
 # - "correction": c, before the cap and the gain;
-# - "momentum": the move of the mixed model in the last round.
+# - "momentum": the move of the mixed model in the last round, or 0 where it led uphill.
 # The other entries are:
 # - "capped", [n, trained]: c after the cap and the gain, which the steps add to their gradients.
 #   `trained` also counts the weights that are not exchanged;
 # - "beta", bfloat16 [n, 1]. Its few bits hide most rounding differences between processors;
-# - "scaling", [1, 4]: the next turn's `Scaling`, with the index of its kind;
+# - "damping", [n, 1]: the s that this peer announces (`learner.job.damping`);
+# - "step_factor", [n, 1]: what the next turn's change is multiplied by. That is s, but 1 at a peer
+#   that is alone, and the partners' s at a peer without gradients;
+# - "mean_gradient": a sample of the last mean tracker;
 # - "norm", [n, 1]: the norm with which the next mean gradient is compared;
 # - "round", [n, 1]: the last round that had a gradient;
 # - "start": the weights at the start of the round, until `apply`;
 # - "ahead.change": the change made by steps of the next round that were taken during the exchange;
-# - the entries of OF_THE_MESSAGE, and those that `judge_model` keeps for itself.
+# - the entries of OF_THE_MESSAGE.
 HISTORY = ("correction", "momentum")
 # The memory has these entries only from `snapshot` to `apply`. "gradient" is d, and "has_tracker"
-# is 1 or 0 for each peer. "tracker" occurs only in checkpoints of release 0.5.0.
-OF_THE_MESSAGE = ("gradient", "has_tracker", "tracker")
+# is 1 or 0 for each peer. `use_damping` sets "agreed_damping". "tracker" occurs only in checkpoints
+# of release 0.5.0.
+OF_THE_MESSAGE = ("gradient", "has_tracker", "agreed_damping", "tracker")
 
 
 class Scaffold(Algorithm):
@@ -147,11 +148,7 @@ class Scaffold(Algorithm):
     def restore(self, state: dict[str, Tensor]) -> None:
         super().restore(state)
         # The tensors will be changed in place, and may be views of a checkpoint's file.
-        self.memory = {name: tensor.clone() for name, tensor in self.memory.items()}
-        # Up to 0.6.0, each weight had a gain and a beta. The next exchange sets new ones.
-        if "beta" in self.memory and self.memory["beta"].shape[1] > 1:
-            self.memory.pop("gain", None)
-            self.memory["beta"] = torch.zeros_like(self.memory["beta"][:, :1])
+        self.memory = _upgraded({name: tensor.clone() for name, tensor in self.memory.items()})
 
     def savepoint(self, *, mixes: bool) -> Callable[[], None]:
         if mixes or self.trainer.fails_unchanged or not is_built_in(self):
@@ -190,10 +187,10 @@ class ScaffoldRound(Round):
         algorithm = self.algorithm
         self._begin(first_round=round - span + 1)
         self._corrector.correct_by(self._correction())
-        if isinstance(algorithm.trainer, ScalesSteps):
-            algorithm.trainer.scaling = scaling_in(algorithm.memory)
-        # The method is private because a public name could clash with one in a user's class.
-        algorithm._take_steps()  # noqa: SLF001
+        is_damped = bool((step_factor_of(algorithm) < 1).any())
+        with self._corrector.editing_result(self._shorten if is_damped else None):
+            # The method is private because a public name could clash with one in a user's class.
+            algorithm._take_steps()  # noqa: SLF001
         gradient = self._corrector.take_mean_gradient()
 
         # A `Chain` concatenates vectors without a copy. It takes pairs (length, vector).
@@ -209,6 +206,22 @@ class ScaffoldRound(Round):
         # A derived class's own scalars come first, and are filled with zeros here.
         scalars = pad(torch.cat([has_tracker, log_norm], 1), (len(algorithm.scalars) - 2, 0))
         return Chain([*model, (len(algorithm.scalars), scalars), (self.weight_count, tracker)])
+
+    @torch.inference_mode()
+    def _shorten(self, gradient: Tensor | None) -> None:
+        """Shorten the change that the round's steps have made."""
+        algorithm = self.algorithm
+        start = algorithm.memory["start"].cpu()
+        momentum = self._history()["momentum"]
+        beta = self._beta_by_peer()
+        for place, x in edit_pieces(algorithm.trainer, self.weight_ranges):
+            shorten(
+                x,
+                start=start[:, place.in_message],
+                lookahead=beta * momentum[:, place.in_message].float(),
+                gradient=None if gradient is None else gradient[:, place.in_model].cpu(),
+                damping=step_factor_of(algorithm),
+            )
 
     def _begin(self, first_round: int) -> None:
         """Drop what is out of date from the memory, and store the round's "start"."""
@@ -296,74 +309,80 @@ class ScaffoldRound(Round):
         else:  # a peer without gradients only averages its model, and needs no further memory
             self._put_model(mixed)
             algorithm.incomplete_rounds = 0
+            self._follow_damping()
         algorithm.memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
 
+    def _follow_damping(self) -> None:
+        """Without evidence of its own, use the partners' damping, so that all count alike."""
+        memory = self.algorithm.memory
+        agreed = memory.get("agreed_damping", torch.tensor(UNKNOWN))
+        memory = without(memory, "step_factor")
+        if ((agreed > UNKNOWN) & (agreed < 1)).any():
+            memory["step_factor"] = agreed.where(agreed > UNKNOWN, 1.0).clamp(MIN_DAMPING, 1)
+        self.algorithm.memory = memory
+
     def update(self, passes: Passes) -> None:
-        """Run two passes over the weights, and choose the next turn's beta, gains and scaling.
+        """Run two passes over the weights, and choose the next turn's gains, damping and beta.
 
         The first pass stores the mean tracker. The second mixes the model, and updates the
         correction and the momentum.
         """
         algorithm = self.algorithm
         memory = algorithm.memory
-        trainer = algorithm.trainer
-        has_tracker = memory.get("has_tracker", torch.zeros(len(trainer), 1)).cpu()
+        has_tracker = memory.get("has_tracker", torch.zeros(len(algorithm.x), 1)).cpu()
         tracker_share = passes.scalar(HAS_GRADIENT)  # the mixing weight of peers with a tracker
 
-        mean_tracker, is_plausible = self._store_mean_tracker(passes)
-        mean_gradient = sample_of(self._weights_in(mean_tracker))
+        # To save memory, Wt is stored in the lookahead's buffer. That is safe, because no step
+        # reads the lookahead before the next `snapshot` has written it again.
+        mean_tracker = self._corrector.correction_buffers().lookahead
+        mean_norm = passes.mix_trackers(mean_tracker)
+        mean_gradient = sample_of(mean_tracker, self.weight_ranges)
         has_partner = self._has_partner(passes, mean_gradient, tracker_share)
-        is_usable = is_plausible & has_partner
+        # Detect a partner with a huge tracker. Such a tracker raises the norm of the mean, but
+        # hardly raises the geometric mean of the norms. That mean is exp(mean of the logarithms),
+        # taken over the peers that have a tracker.
+        typical_norm = (passes.scalar(LOG_NORM) / (tracker_share + TINY)).exp()
+        is_usable = has_partner & (mean_norm <= MAX_JUMP * typical_norm)
+        mean_gradient = mean_gradient.where(is_usable, 0.0)
 
-        # The verdict has beta, and the cosine of the last two mean gradients.
-        verdict = judge_model(
-            memory,
-            start=sample_of(memory["start"]),
-            momentum=sample_of(self._history()["momentum"]),
-            mean_gradient=mean_gradient.where(is_usable, 0.0),
-        )
-        scaling = trainer.scaling if isinstance(trainer, ScalesSteps) else Scaling()
-        if not has_partner.all():  # a peer that is alone does not shorten its steps
-            scaling = replace(scaling, kind="")
-        is_sgd = scaling.kind == SGD
-        beta = torch.full_like(verdict.beta, MAX_BETA) if is_sgd else verdict.beta
-
-        # Without an own tracker or a usable mean, the correction only decays.
-        uses_mean = is_usable * has_tracker
-        if not uses_mean.all():
-            mean_tracker.masked_fill_(uses_mean == 0, 0.0)
         history = self._writable_history()
+        lookahead = self._beta_by_peer() * sample_of(history["momentum"])
+        origin = sample_of(memory["start"]) + lookahead  # where the steps have begun
         vectors = Vectors(
             start=memory["start"].cpu(),
             gradient=self._gradient(),
             mean_tracker=mean_tracker,
             **history,
         )
-        gains = passes.update(vectors, tracker_share * uses_mean, is_capped=not is_sgd)
+        # Without an own tracker or a usable mean, the correction only decays.
+        gains = passes.update(vectors, tracker_share * is_usable * has_tracker)
         self._apply_gains(history["capped"], gains, has_partner)
+
+        model = sample_of(algorithm.x, self.weight_ranges)
+        evidence = Evidence(
+            is_usable=is_usable,
+            agreement=agreement_of(mean_norm, tracker_share * typical_norm),
+            mean_tracker=mean_gradient,
+            last_mean_tracker=memory.get("mean_gradient", torch.zeros_like(model)).cpu(),
+            steps_move=model - origin,
+            model=model,
+        )
+        damping, beta = next_damping_and_beta(
+            memory.get("agreed_damping", damping_of(algorithm)),
+            evidence,
+            overlap_share=overlap_share(algorithm.settings),
+        )
 
         # This peer has a tracker (1), but a partner has none (the share is below 1).
         is_incomplete = bool(has_tracker[0] > tracker_share[0] + SHARE_ERROR)
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
-        algorithm.memory = without(memory, *OF_THE_MESSAGE) | history | verdict.memory
-        algorithm.memory["beta"] = beta.to(history["momentum"].dtype)
-        if isinstance(trainer, ScalesSteps):
-            algorithm.memory["scaling"] = _as_tensor(
-                scaling.after(float(verdict.cosine[0]), overlap_share(algorithm.settings))
-            )
-
-    def _store_mean_tracker(self, passes: Passes) -> tuple[Tensor, Tensor]:
-        """Return the mean tracker Wt, and for each peer whether no tracker in it is huge."""
-        # To save memory, Wt is stored in the lookahead's buffer. That is safe, because no step
-        # reads the lookahead before the next `snapshot` has written it again.
-        mean_tracker = self._corrector.correction_buffers().lookahead
-        norm = passes.mix_trackers(mean_tracker)
-        tracker_share = passes.scalar(HAS_GRADIENT)
-        # Detect a partner with a huge tracker. Such a tracker raises the norm of the mean, but
-        # hardly raises the geometric mean of the norms. That mean is exp(mean of the logarithms),
-        # taken over the peers that have a tracker.
-        geometric_norm = (passes.scalar(LOG_NORM) / (tracker_share + TINY)).exp()
-        return mean_tracker, norm <= MAX_JUMP * geometric_norm
+        algorithm.memory = without(memory, *OF_THE_MESSAGE) | history
+        algorithm.memory |= {
+            "mean_gradient": mean_gradient,
+            "beta": beta.to(history["momentum"].dtype),
+            "damping": damping,
+            "step_factor": damping.where(has_partner & (damping != UNKNOWN), 1.0),
+        }
 
     def _has_partner(self, passes: Passes, mean_gradient: Tensor, tracker_share: Tensor) -> Tensor:
         """Whether the mean has the tracker of another peer, [n, 1]. `mean_gradient` is a sample."""
@@ -429,6 +448,11 @@ class ScaffoldRound(Round):
     def _copy_weights(self) -> Tensor:
         return take_to_cpu(self.algorithm.x, self.weight_ranges)
 
+    def _beta_by_peer(self) -> Tensor:
+        """Return the factor of this round's lookahead, float32 [n, 1]."""
+        zeros = torch.zeros(len(self.algorithm.x), 1)
+        return self.algorithm.memory.get("beta", zeros).to("cpu", torch.float32)
+
     def _history(self) -> Memory:
         """Return the tensors of HISTORY, for reading. Before the first exchange, each is a
         broadcast view of one zero, which needs no space.
@@ -465,31 +489,56 @@ def are_possible_scalars(has_tracker: float, log_norm: float, *, piece_norm: flo
     return is_in_range and piece_norm <= MAX_JUMP * math.exp(log_norm)
 
 
-def scaling_in(memory: Memory) -> Scaling:
-    """Return the scaling of the steps that follow the last exchange."""
-    if "scaling" not in memory:
-        return Scaling()
-    kind, damping, rate_share, distance = memory["scaling"][0].tolist()
-    return Scaling(KINDS[int(kind)], damping, rate_share, int(distance))
+def damping_of(algorithm: Algorithm) -> Tensor:
+    """Return the damping that each peer announces, [n, 1]; UNKNOWN for other algorithms."""
+    return _scalar_of(algorithm, "damping", UNKNOWN)
 
 
-def _as_tensor(scaling: Scaling) -> Tensor:
-    return torch.tensor(
-        [[KINDS.index(scaling.kind), scaling.damping, scaling.rate_share, scaling.distance]]
-    )
+def step_factor_of(algorithm: Algorithm) -> Tensor:
+    """Return what the change of each peer's current or next turn is multiplied by, [n, 1]."""
+    return _scalar_of(algorithm, "step_factor", 1.0)
 
 
-def sample_of(values: Tensor) -> Tensor:
-    """Copy evenly spaced columns of [n, w], as float32 on the CPU."""
-    count = values.shape[1]
-    if count <= SAMPLE_VALUES:
-        return values.to("cpu", torch.float32, copy=True)
-    return values.cpu().gather(1, _sampled_columns(count).expand(len(values), -1)).float()
+def use_damping(algorithm: Algorithm, agreed: Tensor) -> None:
+    """Before a round is mixed, tell `scaffold` the partners' `agreed` damping, [n, 1]."""
+    if isinstance(algorithm, Scaffold):
+        algorithm.memory = algorithm.memory | {"agreed_damping": agreed}
 
 
-@lru_cache(maxsize=1)
-def _sampled_columns(count: int) -> Tensor:
-    return torch.arange(SAMPLE_VALUES) * count // SAMPLE_VALUES
+def _scalar_of(algorithm: Algorithm, name: str, default: float) -> Tensor:
+    if isinstance(algorithm, Scaffold) and name in algorithm.memory:
+        return algorithm.memory[name].to("cpu", algorithm.x.dtype)
+    return torch.full((len(algorithm.x), 1), default, dtype=algorithm.x.dtype)
+
+
+def _upgraded(memory: Memory) -> Memory:
+    """Convert the memory in a checkpoint of an earlier release."""
+    # Up to 0.6.0, each weight had a gain and a beta. The next exchange sets new ones.
+    if "beta" in memory and memory["beta"].shape[1] > 1:
+        memory = without(memory, "gain") | {"beta": torch.zeros_like(memory["beta"][:, :1])}
+    # 0.7.0 has scaled the steps by two factors, unless the optimizer's kind was 0.
+    if "scaling" in memory and memory["scaling"][0, 0]:
+        damping = memory["scaling"][:, 1:3].prod(1, keepdim=True).clamp(MIN_DAMPING, 1)
+        memory = memory | {"damping": damping, "step_factor": damping}
+    return without(memory, "scaling", "limit", "past", "retreat", "beta_limit")
+
+
+def sample_of(values: Tensor, ranges: Ranges | None = None) -> Tensor:
+    """Copy evenly spaced columns of [n, …], or of its `ranges`, as float32 on the CPU."""
+    parts = ranges or (slice(0, values.shape[1]),)
+    columns = _sampled_columns(tuple((part.start, part.stop) for part in parts), SAMPLE_VALUES)
+    return values.index_select(1, columns.to(values.device)).to("cpu", torch.float32)
+
+
+@lru_cache(maxsize=2)
+def _sampled_columns(ranges: tuple[tuple[int, int], ...], max_count: int) -> Tensor:
+    starts, stops = torch.tensor(ranges).T
+    ends = (stops - starts).cumsum(0)  # of each range, if they are joined
+    count = int(ends[-1])
+    sampled = min(count, max_count)
+    joined = torch.arange(sampled) * count // max(1, sampled)
+    columns: Tensor = joined + (stops - ends)[torch.searchsorted(ends, joined, right=True)]
+    return columns
 
 
 def without(memory: Memory, *names: str) -> Memory:

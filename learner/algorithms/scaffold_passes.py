@@ -19,7 +19,7 @@ from torch import Tensor
 
 from learner.aggregation.pieces import Vector, read, shifted
 from learner.algorithms.round import Round, edit_pieces, places
-from learner.algorithms.scaffold_evidence import Gains
+from learner.algorithms.scaffold_gains import Gains
 from learner.job.fields import MEAN_GRADIENT, Field
 
 # λ, the fraction of the correction that is kept from one round to the next. When a peer leaves, the
@@ -55,12 +55,13 @@ class Passes(Protocol):
     def mix_trackers(self, out: Tensor) -> Tensor:
         """Write the mean tracker Wt to `out`, [n, trained], and return its norm, [n, 1]."""
 
-    def update(self, vectors: Vectors, share: Tensor, *, is_capped: bool) -> Gains:
-        """Mix the model, set the momentum to its move, and compute c ← λc + Wt − share · t.
+    def update(self, vectors: Vectors, share: Tensor) -> Gains:
+        """Mix the model, and compute c ← λc + Wt − share · t. Set the momentum to the model's
+        move where that opposes Wt, and to 0 elsewhere.
 
         t is this peer's tracker as it has entered the mean. `share` is the total mixing weight of
-        the peers with a tracker, or 0 if this peer does not use the mean. Returns the comparison of
-        the new c with the old one.
+        the peers with a tracker. If it is 0, this peer does not use the mean, and c only decays.
+        Returns the comparison of the new c with the old one.
         """
 
 
@@ -86,7 +87,7 @@ class WholePasses:
         return norm_of(written_pieces())
 
     @torch.inference_mode()
-    def update(self, vectors: Vectors, share: Tensor, *, is_capped: bool) -> Gains:
+    def update(self, vectors: Vectors, share: Tensor) -> Gains:
         algorithm = self._round.algorithm
         gains = Gains(self._round.tensor_sizes, len(share))
         for place, x in edit_pieces(algorithm.trainer, algorithm.exchanged_ranges):
@@ -94,7 +95,10 @@ class WholePasses:
             x.copy_(read(self._mixed, part))
             if part.start >= self._round.weight_count:  # a buffer
                 continue
-            vectors.momentum[:, part] = x - vectors.start[:, part]
+            mean_tracker = vectors.mean_tracker[:, place.in_model].to(x.dtype)
+            move = x - vectors.start[:, part]
+            is_downhill = move.sign().mul_(mean_tracker).sign_().neg_().relu_()
+            vectors.momentum[:, part] = move.mul_(is_downhill)
 
             # The sent tracker was rounded, but the mixing has added that error back. So the exact
             # t = d + λc is the one in the mean.
@@ -102,13 +106,11 @@ class WholePasses:
             last = vectors.correction[:, part].to(x.dtype)
             correction = KEPT * last
             correction.addcmul_(gradient + correction, -share)
-            correction += vectors.mean_tracker[:, place.in_model]
+            correction.addcmul_(mean_tracker, share.sign())
             gains.add(part, last, correction)
             vectors.correction[:, part] = correction
-            if is_capped:
-                cap = gradient.abs().mul_(CAP)
-                correction.clamp_(-cap, cap)
-            vectors.capped[:, place.in_model] = correction
+            cap = gradient.abs().mul_(CAP)
+            vectors.capped[:, place.in_model] = correction.clamp_(-cap, cap)
         return gains
 
     def _read(self, field: Field, part: slice) -> Tensor:

@@ -22,17 +22,11 @@ from learner.training.local_training import CORRECTION_DTYPE
 
 def _layout(weight_count: int) -> dict[str, tuple[torch.dtype, int]]:
     """Return each entry's type and length. `learner.algorithms.scaffold` describes them."""
-    sample = torch.float32, min(weight_count, SAMPLE_VALUES)
-    scalar = torch.float32, 1
     return {
         START: (torch.float32, weight_count),
         "momentum": (CORRECTION_DTYPE, weight_count),
         "beta": (CORRECTION_DTYPE, 1),
-        "past": sample,
-        "mean_gradient": sample,
-        "limit": scalar,
-        "retreat": scalar,
-        "beta_limit": scalar,
+        "mean_gradient": (torch.float32, min(weight_count, SAMPLE_VALUES)),
     }
 
 
@@ -60,7 +54,7 @@ def decode(data: Buffer, *, weight_count: int, digest: str) -> dict[str, Tensor]
         name: part.clone().view(layout[name][0])[None]
         for name, part in zip(layout, parts, strict=False)
     }
-    # The digest leaves out the samples and limits, whose last bits depend on the processor.
+    # The digest leaves out the sample, whose last bits depend on the processor.
     if digest_of(state) != digest or not all(entry.isfinite().all() for entry in state.values()):
         raise LearnerError("layout", "this joint state is not the one on which the others agree")
     return state

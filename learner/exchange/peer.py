@@ -14,15 +14,15 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import replace
 
+import torch
 from torch import Tensor
 
 from learner.aggregation.pieces import Vector, dense, first_row
 from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm
 from learner.algorithms.joint import START
-from learner.algorithms.scaffold import Scaffold
+from learner.algorithms.scaffold import use_damping
 from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
 from learner.exchange.codecs import is_finite
@@ -40,7 +40,6 @@ from learner.exchange.mixing import Sent, offered
 from learner.exchange.neighbour_copies import NeighbourCopies
 from learner.exchange.plain import PlainGossip
 from learner.exchange.wire_format import split
-from learner.job.damping import Scaling
 from learner.job.forms import (
     CopyForm,
     Form,
@@ -53,7 +52,7 @@ from learner.protocol.channel import Received
 from learner.protocol.messages import Encode, Meet, Message, Mix, OfferMerge, RunLocal
 from learner.protocol.shared_memory import Pool
 from learner.protocol.sums import SumCommand
-from learner.training.local_training import ScalesSteps, State
+from learner.training.local_training import State
 
 logger = logging.getLogger("learner")
 
@@ -101,14 +100,6 @@ class GossipExchange:
             if is_unmixed and self._command.turn.is_planned
             else None
         )
-
-    @property
-    def scaling(self) -> Scaling:
-        """How this peer shortens its steps, which it tells its partners (`learner.job.damping`)."""
-        trainer = self._algorithm.trainer
-        if isinstance(self._algorithm, Scaffold) and isinstance(trainer, ScalesSteps):
-            return replace(trainer.scaling, kind=trainer.optimizer_kind)
-        return Scaling()
 
     def forget(self) -> None:
         """Drop the round's message, because the round is complete or begins anew."""
@@ -195,8 +186,7 @@ class GossipExchange:
                 "job", f"round {command.round} cannot be mixed: its local work has not been done"
             )
         others = self._arrivals(command, payload)
-        if isinstance(self._algorithm.trainer, ScalesSteps):  # take over the partners' agreed value
-            self._algorithm.trainer.scaling = command.scaling
+        use_damping(self._algorithm, torch.tensor([[command.damping]]))
         form = command.own.form
         average: Average[object]
         reply = NO_PAYLOAD

@@ -63,7 +63,7 @@ ALGORITHMS = tuple(TRAITS)
 # Raise an algorithm's revision with each change of its results, in whichever file. Stored runs name
 # their revision, and results of different revisions are never pooled.
 REVISIONS = dict.fromkeys(ALGORITHMS, 1) | {
-    "scaffold": 3,  # 0.5.0, 0.6.0 and 0.7.0 each had another update
+    "scaffold": 4,  # each release from 0.5.0 to 0.8.0 has another update
 }
 UNKNOWN_REVISION = "unknown"  # of the runs that releases before 0.8.0 have stored
 # Traits that an algorithm got after it was released. A user's class may inherit them, although an

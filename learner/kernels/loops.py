@@ -299,10 +299,14 @@ def store(values: Floats, out: HalvesOut) -> None:
 
 
 @kernel
-def move(start: FloatsOut, momentum: HalvesOut, mixed: Floats) -> None:
-    """Set `momentum` to mixed − start, and then `start` to `mixed`."""
+def move(start: FloatsOut, momentum: HalvesOut, mixed: Floats, mean_tracker: Halves) -> None:
+    """Set `momentum` to mixed − start where that opposes `mean_tracker`, and to 0 elsewhere. Then
+    set `start` to `mixed`."""
     for i in range(len(start)):
-        momentum[i] = _to_bfloat16(mixed[i] - start[i])
+        change = mixed[i] - start[i]
+        slope = _to_float32(mean_tracker[i])
+        is_downhill = ((change < 0) & (slope > 0)) | ((change > 0) & (slope < 0))
+        momentum[i] = _to_bfloat16(change if is_downhill else float32(0))
         start[i] = mixed[i]
 
 
@@ -317,24 +321,26 @@ def correct(
     kept: float,
     cap: float,
 ) -> tuple[float, float, float]:
-    """Update the correction: c ← kept · c − share · tracker + mean_tracker.
+    """Update the correction: c ← kept · c − share · tracker + mean_tracker. With a `share` of 0,
+    `mean_tracker` is left out too.
 
-    `capped` gets c, limited to ± cap · |gradient| unless `cap` is 0.
+    `capped` gets c, limited to ± cap · |gradient|.
     Returns ⟨new c, old c⟩, ‖new c‖² and ‖old c‖².
     """
     products = numpy.zeros(LANES, float32)
     squares = numpy.zeros(LANES, float32)
     last_squares = numpy.zeros(LANES, float32)
+    uses_mean = float32(1 if share else 0)
     for offset in range(0, len(gradient), LANES):
         for lane in range(min(LANES, len(gradient) - offset)):
             i = uint64(offset + lane)
             last = _to_float32(correction[i])
-            value = last * kept - tracker[i] * share + _to_float32(mean_tracker[i])
+            value = last * kept - tracker[i] * share + _to_float32(mean_tracker[i]) * uses_mean
             products[lane] += value * last
             squares[lane] += value * value
             last_squares[lane] += last * last
             correction[i] = _to_bfloat16(value)
-            limit = abs(gradient[i]) * cap if cap else abs(value)
+            limit = abs(gradient[i]) * cap
             value = -limit if value < -limit else value
             capped[i] = _to_bfloat16(limit if value > limit else value)
     return _total(products), _total(squares), _total(last_squares)

@@ -12,6 +12,7 @@ from functools import cached_property
 
 from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm
+from learner.algorithms.scaffold import damping_of
 from learner.exchange.copies import Copies
 from learner.exchange.interface import NO_PAYLOAD
 from learner.exchange.peer import GossipExchange
@@ -40,7 +41,7 @@ class _Peer:
         self.lags = Lags(algorithm.settings)
         self.decision = Decision()
         self.message = NO_PAYLOAD
-        self.scaling = damping.Scaling()  # the factors of scaffold's steps, as it announces them
+        self.damping = damping.UNKNOWN  # as it announces it with its message
         self.history = History(round=0)  # of earlier exchanges, for the rules on entrants
         self.in_reach: list[str] = []  # the members whose states it got before this exchange
         self.begin_turn(1)
@@ -132,7 +133,7 @@ class RealExchanges(Lockstep):
         progress = peer.algorithm.take_progress()
         peer.message = peer.exchange.hand_over(message, command, progress.steps)
         self.message_bytes = peer.exchange.message_bytes
-        peer.scaling = damping.announced(peer.exchange.scaling, is_complete=self._is_complete())
+        peer.damping = float(damping_of(peer.algorithm))
         if progress.steps:
             peer.lags.on_steps(self.round)
         if progress.losses is not None:
@@ -217,10 +218,8 @@ class RealExchanges(Lockstep):
         if self._job.runs_ahead(self.round):  # the steps of `training.delay`
             round_of(peer.algorithm).overlap()
         received = {name: messages[name] for name in row.weights}
-        scaling = damping.agreed(
-            row, peer.scaling, {sender.name: sender.scaling for sender in senders}
-        )
-        command, payload = Mix.of_row(self.round, row, received, me=peer.name, scaling=scaling)
+        agreed = damping.agreed(member.damping for member in (peer, *senders))
+        command, payload = Mix.of_row(self.round, row, received, me=peer.name, damping=agreed)
         peer.exchange.apply(command, tuple(map(memoryview, payload)))
         peer.history.after_exchange(
             peer.decision.agreement,

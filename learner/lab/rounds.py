@@ -29,9 +29,11 @@ from learner.algorithms import round_of
 from learner.algorithms.averaging import Consensus
 from learner.algorithms.base import Algorithm
 from learner.algorithms.finishing import finish
+from learner.algorithms.scaffold import Scaffold, damping_of, use_damping
 from learner.data.dataset import Dataset
 from learner.exchange.top_k import NO_PLACES, Copy, TopK
 from learner.exchange.wire_format import WireFormat
+from learner.job import damping
 from learner.job.merging import EQUAL, MAX_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
 from learner.job.sizes import are_announced, weighs_records
@@ -388,12 +390,27 @@ class Lockstep:
             remaining, self._masses = remaining.by_masses(self._masses)
         if self._mixes_per_peer:
             return self._mixed_per_peer(messages, full, remaining)
+        if isinstance(algorithm, Scaffold):
+            self._agree_on_damping(remaining)
         matrix = remaining.matrix
         if algorithm.reweighs:
             matrix = self._reweighed(matrix, messages)
         if self._top_k is not None:
             return self._mixed_copies(self._top_k, matrix @ messages, remaining)
         return matrix @ messages
+
+    def _agree_on_damping(self, weights: Round) -> None:
+        """Give each present peer the mean of its own damping and those of its senders."""
+        announced = torch.cat([damping_of(batch) for batch in self.peer_batches])[:, 0].tolist()
+        agreed = [
+            [damping.agreed(announced[member] for member in (peer, *senders))]
+            for peer, senders in enumerate(weights.rows)
+        ]
+        presence = self._batches_and_presence(self.present)
+        by_batch = self._by_batch(torch.tensor(agreed))
+        for (batch, is_present), rows in zip(presence, by_batch, strict=True):
+            if is_present:
+                use_damping(batch, rows)
 
     def _mixed_copies(self, top_k: TopK, means: Tensor, weights: Round) -> Tensor:
         """Move each peer's public copy towards its row of `means`, float32 [n, m], which is the

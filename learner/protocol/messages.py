@@ -21,7 +21,6 @@ import msgpack
 import msgspec
 
 from gossipd.messages import Message as OwnerMessage
-from learner.job.damping import Scaling
 from learner.job.forms import Form
 from learner.job.plans import Turn
 from learner.protocol.configuration import Configure, Configured
@@ -220,12 +219,12 @@ _NESTED: dict[type[Any], dict[str, Any]] = {
     **{kind: {"group": tuple[Term, ...]} for kind in (MaskValues, ReduceShares, OpenMean)},
     Failed: {"message": OwnerMessage},
     Configured: {"device_warning": OwnerMessage},
-    LocalDone: {"outlier": OwnerMessage, "scaling": Scaling},
+    LocalDone: {"outlier": OwnerMessage},
     NoiseScheduled: {"reason": OwnerMessage},
     RecordsCompared: {"differences": tuple[Difference | None, ...]},
     RunLocal: {"turn": Turn},
     **{kind: {"form": Form} for kind in (Encode, Encoded)},
-    Mix: {"own": Contribution, "others": tuple[Contribution, ...], "scaling": Scaling},
+    Mix: {"own": Contribution, "others": tuple[Contribution, ...]},
 }
 
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
-from learner.job.damping import Scaling
+from learner.job.damping import UNKNOWN
 from learner.job.forms import Form, MixingRow, Unweighted, Whole
 from learner.job.plans import UNPLANNED, Turn
 from learner.protocol.shared_memory import Payload
@@ -66,10 +66,8 @@ class LocalDone:
     follows_plan: bool = False  # whether the script supports plans with a span or an overlap
     reference_digest: str = ""
     copy_names: dict[str, str] = field(default_factory=dict)
-    # Unrelated to `scale`: how `scaffold` shortens this peer's steps (`learner.job.damping`). The
-    # daemon announces it to the partners.
-    scaling: Scaling = field(default_factory=Scaling)
-    step_factor: float = 1.0  # the factor by which `scaffold` has shortened this round's steps
+    damping: float = UNKNOWN  # for the daemon to announce (`learner.job.damping`)
+    step_factor: float = 1.0  # the factor by which `scaffold` has shortened this round's change
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +162,7 @@ class Mix:
     counts: bool = True  # false if this peer is cut off, and will do the round's work again
     is_alone: bool = False  # true if no model has arrived, although this peer trains with others
     judged: str = ""  # the sender whose influence the command Judge will test; '' for none
-    scaling: Scaling = field(default_factory=Scaling)  # the partners' agreed `LocalDone.scaling`
+    damping: float = UNKNOWN  # the partners' agreed `LocalDone.damping`
 
     @classmethod
     def of_whole(

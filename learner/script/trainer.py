@@ -7,6 +7,7 @@ The messages of one turn:
              <------------------ done (steps, loss, and the size of the change)
     write    ------------------> copies its weights to `x`, and answers `written`
     or undo  ------------------> loads `x` again, and answers `undone` (the guard's decision)
+    proceed  ------------------> only if `x` was edited before an overlap: loads it, says `loaded`
 
 Rules kept here:
 - the model `x` does not change while the script works. So snapshots, exports and checkpoints during
@@ -22,8 +23,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
@@ -38,7 +39,6 @@ from gossipd.script.protocol import Message
 from learner.aggregation.mean import finite_rows
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
-from learner.job import damping
 from learner.job.plans import UNPLANNED
 from learner.job.settings import Job
 from learner.model.fragments import Ranges, put
@@ -53,7 +53,7 @@ from learner.script.server import NO_SCRIPT
 from learner.script.shared_model import NamedTensors
 from learner.script.unmixed_turn import UnmixedTurn
 from learner.training.evaluation import Evaluation
-from learner.training.local_training import Correction, Progress, State
+from learner.training.local_training import Correction, EditResult, Progress, State
 
 ONLY_MIXING = (
     "this peer only mixes now, because its privacy budget affords no more steps or the job's last"
@@ -106,10 +106,7 @@ class ScriptTrainer:
         self.is_held_back = False  # whether the guard has discarded this round's turn
         # Called regularly during a turn, so that the learner can answer other commands.
         self.between_steps: Callable[[], None] = lambda: None
-        # How `scaffold` shortens the next turn's steps. This is independent of the clock's scaling.
-        self.scaling = damping.Scaling()
-        # The last turn's optimizer: "sgd", "adaptive", or '' if its steps cannot be shortened.
-        self.optimizer_kind = ""
+        self._edit: EditResult | None = None  # see `editing_result`
         self._job = job
         self._round = 0  # the first round of the turn
         self.turn = UNPLANNED  # the turn's span and overlap, which the caller sets before `begin`
@@ -164,7 +161,6 @@ class ScriptTrainer:
 
     def wait_for_script(self, wait: Callable[[str], None]) -> None:
         self._script.wait(wait, on_grown=self._reset_guard)
-        self.optimizer_kind = ""
 
     def has_script(self) -> bool:
         self._server.read()
@@ -379,9 +375,7 @@ class ScriptTrainer:
             clip=self._job.privacy.clip,
             mu=script_mu(self._job),  # the factor of quasi-global momentum, or 0
             corrected=self._has_correction,
-            factor=self.scaling.factor,
-            # This clears the optimizer's momentum. With SGD, scaffold's outer momentum replaces it.
-            discards=self._drops_momentum or self.scaling.kind == damping.SGD,
+            discards=self._drops_momentum,
             seconds=training.round_s,
             share=1.0 if self.clock is None else self.clock.rate_share,  # scales the learning rate
             judges=script_guards_steps,
@@ -476,20 +470,29 @@ class ScriptTrainer:
         start = None if scaling.stretch == 1 else parameters.clone()
         self.mark_joint(is_joint=False)
         # With `carry` and `counts`, the script scales its momentum to match `stretch`.
-        self._server.send("write", carry=scaling.carry, counts=scaling.counts)
+        self._server.send(
+            "write", carry=scaling.carry, counts=scaling.counts, is_edited=self._edit is not None
+        )
         written = self._server.receive("written")
         self._has_gradient = bool(written.get("gradient"))
-        # In rounds by the clock, the clock scales the learning rate, so `scaffold` must not.
-        if self.clock is None:
-            self.optimizer_kind = str(written.get("optimizer", ""))[:16]
-        # `scaffold` shortens SGD's steps more than others, because its outer momentum makes up for
-        # that. That momentum does not move personal layers, so with these, treat SGD as adaptive.
-        if self.optimizer_kind == damping.SGD and self._job.model.personal:
-            self.optimizer_kind = damping.ADAPTIVE
         if start is not None:
             # `parameters` is a view of `x`, so it has the new values now. This computes
             # start + stretch · (new − start).
             self.put(start.lerp_(parameters, scaling.stretch), (slice(0, self.layout.trained),))
+        if self._edit is not None:
+            self._edit(self.take_mean_gradient())
+        if written.get("waits"):
+            self._script.send_with_model("proceed")
+            self._server.receive("loaded")  # the mixing must not change `x` before that
+
+    @contextmanager
+    def editing_result(self, edit: EditResult | None) -> Iterator[None]:
+        """See `CorrectsGradients`."""
+        self._edit = edit
+        try:
+            yield
+        finally:
+            self._edit = None
 
     def correction_buffers(self) -> Correction:
         """Return the shared memory that the script reads, which is zero at first. Only the

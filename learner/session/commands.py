@@ -26,7 +26,7 @@ from learner import algorithms
 from learner.algorithms.by_clock import RoundClock
 from learner.algorithms.finishing import Finishes, finish
 from learner.algorithms.revisions import revision_of
-from learner.algorithms.scaffold import Scaffold
+from learner.algorithms.scaffold import Scaffold, damping_of, step_factor_of
 from learner.attacks.live_attacker import Attacker, training_data
 from learner.data.dataset import Dataset
 from learner.data.held_out.records import Records
@@ -37,7 +37,6 @@ from learner.exchange.interface import NO_PAYLOAD, Answer, Exchange
 from learner.exchange.merging import Merging
 from learner.exchange.peer import GossipExchange
 from learner.job.byzantine.attacks import why_cannot_act
-from learner.job.damping import Scaling
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.kernels import loading
@@ -287,8 +286,8 @@ class Session:
             follows_plan=self._script is not None and self._script.follows_plans,
             reference_digest=self._reference_digest,
             copy_names=self._copy_names,
-            scaling=self._gossip.scaling if self._gossip else Scaling(),
-            step_factor=self._script.scaling.factor if self._script else 1.0,
+            damping=float(damping_of(self._algorithm)),
+            step_factor=float(step_factor_of(self._algorithm)),
         )
         if clock is not None:
             reply = dataclasses.replace(reply, effective_steps=clock.counted, scale=clock.scale)

@@ -38,6 +38,7 @@ from gossipd.messages import Message
 from learner.aggregation.pieces import Vector, dense
 from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm, Memory
+from learner.algorithms.scaffold import use_damping
 from learner.errors import LearnerError, on_error
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed
 from learner.job.secure_sums import MAX_MEMBERS
@@ -228,6 +229,7 @@ class SumExchange:
             masked_sum.add_mean(joint, round.slices, round.group, self._words, mixed[0].numpy())
             update.keep_gradients(round.group, mixed[0].numpy())  # undoes their rounding
             self._values.mend(mixed[0])  # rounding can make a BatchNorm variance negative
+            use_damping(self._algorithm, torch.tensor([[command.damping]]))
             round_of(self._algorithm).apply(mixed)
             if isinstance(self._algorithm, HasOwnMomentum):
                 self._algorithm.share_momentum(round.start, round.memory)

@@ -25,6 +25,11 @@ class GradientCorrection:
         self._total: Tensor | None = None
         self._steps = 0
 
+    @property
+    def total(self) -> Tensor | None:
+        """The sum of the round's gradients so far; None before a step, and after `take_mean`."""
+        return self._total
+
     def use(self, correction: Correction | None, device: torch.device) -> None:
         """Begin to sum up gradients, and to add `correction` to them unless it is None."""
         self._is_on = True

@@ -15,7 +15,6 @@ import torch
 from torch import Tensor, nn
 
 from learner.data.dataset import Dataset
-from learner.job.damping import Scaling
 from learner.model.fragments import Ranges
 from learner.model.vector import Layout
 from learner.training.evaluation import Evaluation
@@ -84,12 +83,9 @@ class Correction:
         return cls(*(torch.zeros(peers, trained, dtype=CORRECTION_DTYPE) for _ in range(2)))
 
 
-@runtime_checkable
-class ScalesSteps(Protocol):
-    """A trainer whose steps `scaffold` may shorten (`learner.job.damping`)."""
-
-    scaling: Scaling  # for the next steps; during the mixing, the one that the partners agree on
-    optimizer_kind: str  # of the last steps: "sgd", "adaptive", or '' if they cannot be shortened
+EditResult = Callable[[Tensor | None], None]
+"""Changes the trained weights after a round's steps. It gets the sum or the mean of their
+gradients, [n, layout.trained], or None if these are not known."""
 
 
 @runtime_checkable
@@ -103,6 +99,10 @@ class CorrectsGradients(Protocol):
 
     def correct_by(self, correction: Correction | None) -> None:
         """Apply this correction to the steps of this round; None means no correction."""
+
+    def editing_result(self, edit: EditResult | None) -> AbstractContextManager[None]:
+        """Call `edit` after the steps that this block takes, if there are any. The steps of an
+        overlap begin at the edited weights."""
 
     def take_mean_gradient(self) -> Tensor | None:
         """After the round's steps, return the mean of their gradients without the correction,

@@ -47,7 +47,7 @@ from learner.training.correction import GradientCorrection
 from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 from learner.training.gradients import Computation
-from learner.training.local_training import Correction, Progress, State
+from learner.training.local_training import Correction, EditResult, Progress, State
 from learner.training.optimizers import Penalty, rate
 from learner.training.outliers import Batch, BatchGuard
 from learner.training.private_gradients import PrivateGradients
@@ -311,6 +311,13 @@ class Trainer:
         nothing.
         """
         self._correction.use(correction, self.x.device)
+
+    @contextmanager
+    def editing_result(self, edit: EditResult | None) -> Iterator[None]:
+        """See `CorrectsGradients`."""
+        yield
+        if edit is not None and self._correction.total is not None:
+            edit(self._correction.total)
 
     def take_mean_gradient(self) -> Tensor | None:
         """Return the mean of this round's gradients, or None if there was no step. The gradients

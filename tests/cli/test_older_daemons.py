@@ -12,9 +12,7 @@ COMMANDS = (
 )  # fmt: skip
 
 
-@pytest.mark.parametrize(
-    "release", ["0410fba", "10f101a", "f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7"]
-)
+@pytest.mark.parametrize("release", sorted(file.stem for file in ANSWERS.iterdir()))
 @pytest.mark.parametrize("command", COMMANDS)
 def test_commands_show_the_answers_of_released_daemons(ctl, daemon, data_dir, release, command):
     daemon.results = json.loads((ANSWERS / f"{release}.json").read_text())

@@ -17,7 +17,7 @@ LAST_OWNER = 3
 
 def train(index, trouble, **where):
     """The last owner may have `trouble`: it "ends" early, "wrecks" its model in one turn, or has
-    an "other optimizer". With "sgd", all have that."""
+    an "other optimizer". With "sgd", all have that, at a rate at which the model swings."""
     random = torch.Generator().manual_seed(4)
     x = torch.randn(600, 20, generator=random)
     y = (x @ torch.randn(20, CLASSES, generator=random)).argmax(1)
@@ -28,7 +28,7 @@ def train(index, trouble, **where):
         torch.nn.init.uniform_(parameter, -0.2, 0.2, generator=random)
     optimizer = torch.optim.Adam(model.parameters(), lr=0.003)
     if trouble == "sgd" or (trouble == "other optimizer" and index != LAST_OWNER):
-        optimizer = torch.optim.SGD(model.parameters(), 0.1, momentum=0.9)
+        optimizer = torch.optim.SGD(model.parameters(), 0.5, momentum=0.9)
     own = torch.nonzero(y % 4 == index)[:, 0]
     trouble = trouble if index == LAST_OWNER else ""
 

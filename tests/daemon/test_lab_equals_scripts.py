@@ -34,6 +34,7 @@ CASES = {
     "a turn that is held back": ({}, "wrecks"),
     "scaled steps with bits": (BITS, "sgd"),
     "scaled steps on a ring": (RING, "sgd"),
+    "scaled steps with an overlap": ({"plan": {"overlap": 3}}, "sgd"),
     "two kinds of optimizer": ({}, "other optimizer"),
 }
 IN_THE_GATE = ("default", "bits, spans and overlap", "an early end on a ring with bits")
@@ -79,8 +80,8 @@ async def test_the_laboratory_ends_with_the_model_of_whole_nodes(peers, case, mo
         rows = owners[-1].peer.saw("train.round")
         assert any(row["own_weight"] == 0 for row in rows) == (trouble in ("ends", "wrecks"))
         status = await owners[0].peer.call("train.status")
-        if trouble in ("sgd", "other optimizer"):
-            assert (status["time"]["step_factor"] < 1) == (trouble == "sgd")
+        if trouble == "sgd":
+            assert status["time"]["step_factor"] < 1
 
     def graph_of_the_network(job, count, **_):
         return Weights(job, count, names=[owner.peer.id for owner in owners], seed=network)

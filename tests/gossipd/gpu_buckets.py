@@ -4,8 +4,9 @@ import pytest
 import torch
 from torch import nn
 
-from benchmarks.helpers.device_counts import count_round
-from gossipd.script.correction.gradients import GradientCorrection
+from benchmarks.helpers.device_counts import Counting, count_round
+from gossipd.script.correction.correctable import script_bytes
+from gossipd.script.correction.gradients import ALONE_VALUES, GradientCorrection
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.model.tensors import Tensors, dimension
 from gossipd.script.processes.ranks import Ranks
@@ -25,6 +26,52 @@ def test_a_round_has_few_kernels_and_blocking_copies(reports_loss):
     assert counting.kernels["addcmul_"] == 10
     assert counting.kernels.total() <= 200
     assert counting.copies.total() <= 50
+
+
+class Foreign(torch.optim.SGD):
+    """An optimizer that is not PyTorch's own, and needs no memory."""
+
+    def step(self):
+        pass
+
+
+def corrected(sizes, dtype=torch.float32):
+    weights = [nn.Parameter(torch.ones(size, dtype=dtype, device=NAME)) for size in sizes]
+    for weight in weights:
+        weight.grad = torch.ones_like(weight)
+    optimizer = Foreign(weights)
+    return optimizer, GradientCorrection(Optimizers(optimizer), lambda: weights, Ranks())
+
+
+def ones_for(sizes):
+    return torch.ones(2 * sum(sizes), dtype=torch.bfloat16).view(torch.uint8).numpy().data
+
+
+@pytest.mark.usefixtures("gpu")
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+def test_a_step_moves_at_most_32_bytes_for_each_weight(dtype):
+    sizes = [4 * ALONE_VALUES, 1000] * 2
+    optimizer, hook = corrected(sizes, dtype)
+    hook.begin_turn(ones_for(sizes))
+    optimizer.step()
+    with Counting() as counting:
+        optimizer.step()
+    assert 15 < counting.moved_bytes / sum(sizes) <= 32
+
+
+@pytest.mark.parametrize("sizes", [[2 * ALONE_VALUES] * 40, [1000] * 200, [12_000_000, 10]])
+@pytest.mark.parametrize("has_scaler", [False, True])
+def test_the_correction_takes_no_more_memory_than_was_checked(gpu, sizes, has_scaler):
+    optimizer, hook = corrected(sizes)
+    if has_scaler:
+        optimizer.grad_scale = torch.ones((), device=NAME)
+        optimizer.found_inf = torch.zeros((), device=NAME)
+    own_bytes = gpu.peak_bytes = gpu.used_bytes
+    for _ in range(2):
+        hook.begin_turn(ones_for(sizes))
+        optimizer.step()
+        hook.write_mean(torch.empty(sum(sizes)).numpy().data)
+    assert script_bytes(sizes) / 2 < gpu.peak_bytes - own_bytes <= script_bytes(sizes)
 
 
 def round_on(device, *, moves_first):

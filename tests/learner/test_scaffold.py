@@ -9,8 +9,9 @@ from numpy.linalg import norm
 
 from learner.aggregation.pieces import dense
 from learner.algorithms import round_of, scaffold
-from learner.algorithms.scaffold_evidence import Gains
+from learner.algorithms.scaffold_gains import Gains
 from learner.exchange.wire_format import WireFormat
+from learner.job.damping import UNDAMPED, UNKNOWN
 from learner.job.fields import FIELDS
 from learner.job.settings import Optimizer
 from learner.model.fragments import Fragments
@@ -22,45 +23,40 @@ pytestmark = pytest.mark.quick
 STEPS = 3
 
 
-def opposition(gradient, move):
-    slopes = gradient * move
-    return slopes.sum(1, keepdims=True) / (abs(slopes).sum(1, keepdims=True) + 1e-30)
+def length(rows):
+    return norm(rows, axis=1, keepdims=True)
 
 
 def reference(gradients, w, x, lr):
     """The equations of docs/programming/algorithms.md. Yields the models after each round."""
-    c = capped = m = beta = numpy.zeros_like(x)
+    c = capped = lookahead = numpy.zeros_like(x)
     gain = 0
-    limit = 0.8
-    earned = 0
-    past = x
-    retreat = 0
-    last_size = 1
+    s = 1
+    last_mean = None
     while True:
         y = x
         d = 0
         for step in range(STEPS):
             d = d + gradients(y) / STEPS
-            y = y - lr * (gradients(y) + gain * capped) + (beta * m if step == 0 else 0)
+            y = y - lr * (gradients(y) + gain * capped) + (lookahead if step == 0 else 0)
+        sent = x + lookahead + s * (y - x - lookahead)
+        mixed = w @ sent.clip(numpy.minimum(x, y), numpy.maximum(x, y))
         t = d + 0.9 * c
-        mixed = w @ y
-        next_c = 0.9 * c + w @ t - t
+        mean = w @ t
+        next_c = 0.9 * c + mean - t
         agreement = (c * next_c).sum(1) / numpy.maximum(norm(c, axis=1), norm(next_c, axis=1)) ** 2
         gain = numpy.minimum(0.7, agreement.clip(0) ** 2)[:, None]
         c = next_c
         capped = numpy.clip(c, -2 * abs(d), 2 * abs(d))
-        retreats = numpy.minimum(retreat, opposition(w @ t, x - past)) > 0.25
-        retreat = opposition(w @ t, x - past)
-        limit = numpy.where(retreats, limit / 2, numpy.minimum(0.8, limit + 0.01))
-        past = past + (x - past) / 20
-        ascent = opposition(w @ t, m)
-        descent = -numpy.minimum(ascent, retreat)
-        earned = numpy.clip(earned + 0.75 * descent.clip(0) - 0.1 * ascent.clip(0), 0, 0.8)
-        beta = numpy.minimum(limit, earned)
-        size = norm(w @ t, axis=1, keepdims=True) ** 2
-        beta = numpy.minimum(beta, size / last_size)
-        last_size = size
+
         m = mixed - x
+        r = numpy.minimum(1, (length(mean) / numpy.exp(w @ numpy.log(length(t)))) ** 2)
+        drift = numpy.minimum(0.5, length(m - lookahead) / s * (1 / r - 1) ** 0.5 / length(mixed))
+        if last_mean is not None:
+            cosine = (mean * last_mean).sum(1, keepdims=True) / length(mean) / length(last_mean)
+            s = numpy.clip(s * numpy.exp(0.3 * (cosine + 0.3 * (1 - 2 * drift))), 0.3, 1)
+        last_mean = mean
+        lookahead = numpy.minimum(0.8, 1 - s * r) * (1 - 2 * drift) * m * (mean * m < 0)
         x = mixed
         yield x
 
@@ -135,19 +131,22 @@ def test_a_derived_class_can_send_a_scalar_of_its_own():
     torch.testing.assert_close(play(derived, PATH, range(1, 4)), play(plain, PATH, range(1, 4)))
 
 
-def test_it_follows_its_equations(monkeypatch):
+@pytest.mark.parametrize(("lr", "is_damped"), [(0.05, False), (1.0, True)])
+def test_it_follows_its_equations(monkeypatch, lr, is_damped):
     monkeypatch.setattr("learner.training.local_training.CORRECTION_DTYPE", torch.float32)
     monkeypatch.setattr("learner.aggregation.pieces.PIECE_VALUES", 3)
     problem = Quadratics.random(5)
-    algorithm = begin("scaffold", problem, local_steps=STEPS)
+    optimizer = dataclasses.replace(PLAIN, lr=lr)
+    algorithm = begin("scaffold", problem, optimizer=optimizer, local_steps=STEPS)
 
     def gradients(rows):
         return problem.gradients(torch.from_numpy(rows)).numpy()
 
-    expected = reference(gradients, PATH.numpy(), numpy.zeros((5, 4)), PLAIN.lr)
+    expected = reference(gradients, PATH.numpy(), numpy.zeros((5, 4)), lr)
     for round in range(1, 10):
         models = play(algorithm, PATH, [round])
         torch.testing.assert_close(models, torch.from_numpy(next(expected)), rtol=1e-4, atol=1e-5)
+    assert (scaffold.step_factor_of(algorithm).min() < 0.9) == is_damped
 
 
 @pytest.mark.parametrize(
@@ -161,19 +160,64 @@ def test_unequal_peers_come_much_closer_to_the_joint_optimum_than_with_dpsgd(opt
             algorithm = begin(name, problem, optimizer=optimizer, local_steps=5, rounds=40)
             models = play(algorithm, torch.full((5, 5), 1 / 5), range(1, 41))
             errors[name] += float((models - problem.optimum()).norm())
-    assert errors["scaffold"] < errors["dpsgd"] / 3  # the gain leaves 0.3 of the drift
+    # The gain leaves 0.3 of the drift, and the cap a little more.
+    assert errors["scaffold"] < 0.36 * errors["dpsgd"]
 
 
 @pytest.mark.parametrize("sample", [3, 4])
-def test_players_that_circle_lose_their_momentum(monkeypatch, sample):
+def test_players_that_circle_do_not_spiral_out(monkeypatch, sample):
     monkeypatch.setattr(scaffold, "SAMPLE_VALUES", sample)
     game = Quadratics.random(3)
     rotation = torch.tensor([[0.3, 2.0], [-2.0, 0.3]])
     game.a[:] = torch.block_diag(rotation, rotation)
     algorithm = begin("scaffold", game, local_steps=STEPS)
     models = play(algorithm, torch.full((3, 3), 1 / 3), range(1, 81))
-    assert algorithm.memory["beta_limit"].max() < 0.4
     assert (models[0] - game.optimum()).norm() < game.optimum().norm()
+
+
+ALL_THREE = torch.full((3, 3), 1 / 3)
+TOO_FAST = dataclasses.replace(PLAIN, lr=1.0)
+
+
+def play_agreeing(peers, round, agreed):
+    for peer in peers:
+        peer.trainer.begin(round)
+    messages = torch.cat([peer.message(round) for peer in peers])
+    for peer in peers:
+        scaffold.use_damping(peer, torch.tensor([[agreed]]))
+        peer.receive(messages.mean(0, keepdim=True))
+    return [float(scaffold.step_factor_of(peer)) for peer in peers]
+
+
+def test_a_joiner_and_a_peer_without_gradients_take_the_partners_damping(monkeypatch):
+    peers = peers_of(Quadratics.random(3))
+    monkeypatch.setattr(peers[2].trainer, "take_mean_gradient", lambda: None)
+    assert float(scaffold.damping_of(peers[0])) == UNKNOWN
+    assert play_agreeing(peers, 1, 0.3) == pytest.approx([0.3] * 3, rel=0.1)
+    assert float(scaffold.damping_of(peers[2])) == UNKNOWN
+
+
+def test_beside_an_older_partner_no_change_is_shortened():
+    peers = peers_of(Quadratics.random(3), optimizer=TOO_FAST)
+    play_apart(peers, ALL_THREE, range(1, 9))
+    assert scaffold.step_factor_of(peers[0]) < 0.5
+    assert play_agreeing(peers, 9, UNDAMPED) == [1, 1, 1]
+    assert all(peer.memory["beta"].isfinite() for peer in peers)
+
+
+def test_a_missed_exchange_does_not_end_the_damping():
+    algorithm = begin("scaffold", Quadratics.random(3), optimizer=TOO_FAST, local_steps=STEPS)
+    play(algorithm, ALL_THREE, range(1, 9))
+    play(algorithm, torch.eye(3), [9])
+    assert (scaffold.step_factor_of(algorithm) == 1).all()
+    play(algorithm, ALL_THREE, [10])
+    assert (scaffold.step_factor_of(algorithm) < 0.5).all()
+
+
+def test_a_sample_of_ranges_is_that_of_their_values(monkeypatch):
+    monkeypatch.setattr(scaffold, "SAMPLE_VALUES", 4)
+    values = torch.arange(20.0)[None]
+    assert scaffold.sample_of(values, (slice(2, 5), slice(10, 15))).tolist() == [[2, 4, 11, 13]]
 
 
 def test_a_peer_without_partners_trains_as_it_would_alone():
@@ -238,9 +282,12 @@ def test_a_new_scale_of_all_gradients_gets_through():
     assert corrections(peers).norm() > 300
 
 
-def test_a_round_that_is_resumed_between_two_steps_has_the_same_bits():
+@pytest.mark.parametrize("optimizer", [PLAIN, TOO_FAST])
+def test_a_round_that_is_resumed_between_two_steps_has_the_same_bits(optimizer):
     problem = Quadratics.random(5)
-    straight, resumed = (begin("scaffold", problem, local_steps=STEPS) for _ in range(2))
+    straight, resumed = (
+        begin("scaffold", problem, optimizer=optimizer, local_steps=STEPS) for _ in range(2)
+    )
     play(straight, PATH, range(1, 4))
     states = []
     straight.trainer.between_steps = lambda: states.append(straight.state())

@@ -40,6 +40,10 @@ SWINGING_SCAFFOLD = (
     "With a gain and a beta for each weight, the joint model could swing, and end behind FedAvg."
     " Each tensor has one gain now, and the model one beta."
 )
+SCALED_SCAFFOLD = (
+    "The steps of SGD were shortened by a regime of their own, and ordinary scripts ended far"
+    " behind FedAvg. One rule shortens a turn's change now, and restarts each weight's momentum."
+)
 
 CORRECTED: tuple[Corrected, ...] = (
     Corrected("jobs", "*, async", BEFORE_EDGES, ASYNC),
@@ -108,4 +112,6 @@ CORRECTED: tuple[Corrected, ...] = (
     Corrected("own code", "cautious scaffold, *", ("e15a8e4d",), HARMFUL_SCAFFOLD),
     Corrected("jobs", "scaffold, *", ("623938d7",), SWINGING_SCAFFOLD),
     Corrected("own code", "cautious scaffold, *", ("623938d7",), SWINGING_SCAFFOLD),
+    Corrected("jobs", "scaffold, *", ("b7cd5bc0",), SCALED_SCAFFOLD),
+    Corrected("own code", "cautious scaffold, *", ("b7cd5bc0",), SCALED_SCAFFOLD),
 )

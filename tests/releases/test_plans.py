@@ -12,6 +12,7 @@ from tests.releases.test_studies import LIMIT_S
 pytestmark = pytest.mark.gate
 
 WITH_PLANS = [release.commit for release in RELEASES if release.protocol >= 22]
+WITH_SCALED_STEPS = ["b7cd5bc0"]  # it scales the rate of every script with SGD
 WEIGHTS = 20_000
 ROUNDS = 60
 STOPS_IN = 15  # after the overlap of an exchange, and before the next one
@@ -99,7 +100,6 @@ def test_a_run_on_slow_lines_is_upgraded_peer_by_peer(network, commit, order, mo
     history = history_of(peers[second])
     for then, now in zip(before[:-2], history, strict=False):
         assert then.items() <= now.items()  # a row may gain keys
-    assert not any(row.get("step_factor") for row in history)  # the release has begun this run
     exchanges = {row["round"]: row for row in history if not row.get("exchange_round")}
     assert all(exchanges[number]["mixed"] for number in range(STOPS_IN + 4, stops[second] - 2))
     # The first exchange after a restart has whole models, and the last one has more bits.
@@ -120,3 +120,31 @@ def test_beside_the_release_a_new_run_has_whole_models_and_full_steps(network, c
     assert at_ann["digest"] == at_bob["digest"]
     for row in history_of(ann) + history_of(bob):
         assert (row["mixed"], row.get("plan"), row.get("step_factor")) == (1, None, None)
+
+
+@pytest.mark.parametrize("commit", WITH_SCALED_STEPS)
+def test_a_compressed_run_that_stopped_while_its_steps_were_scaled_goes_on(network, commit):
+    (network.folder / "job.toml").write_text(JOB)
+    ann = network.daemon("ann", commit, "--job", str(network.folder / "job.toml"))
+    bob = network.daemon("bob", commit, "--join", ann.ticket)
+    scripts = [network.script(peer, commit, peer.name, str(STOPS_IN)) for peer in (ann, bob)]
+    stopped = [json.loads(script.stdout.readline()) for script in scripts]
+    last = history_of(ann)[-1]
+    assert is_compressed(last)
+    assert last["step_factor"] < 0.5
+    stop(ann.process, bob.process)
+    stop(*scripts)
+
+    peers = [network.daemon(name, TODAY) for name in ("ann", "bob")]
+    scripts = [network.script(peer, TODAY, peer.name) for peer in peers]
+    outcomes = [outcome_of(script)[0] for script in scripts]
+    for then, outcome in zip(stopped, outcomes, strict=True):
+        assert outcome["start"]["round"] == STOPS_IN
+        assert outcome["start"]["error"] == pytest.approx(then["error"], abs=0.1)
+        assert outcome["end"]["error"] < 0.07
+    assert outcomes[0]["end"]["digest"] == outcomes[1]["end"]["digest"]
+    later = [row for row in history_of(peers[0]) if row["round"] > last["round"]]
+    exchanges = [row for row in later if not row.get("exchange_round")]
+    assert exchanges[0]["step_factor"] == pytest.approx(last["step_factor"], rel=0.5)
+    assert all(row["mixed"] for row in exchanges)
+    assert all(map(is_compressed, exchanges[1:-1]))

@@ -21,7 +21,7 @@ from daemon.job.state.group import Group
 from daemon.job.state.trust import LAYOUT, SIZE, WRONG_ROUND
 from daemon.job.state.waiting import Transfer
 from gossipd.api.metrics import ExchangePlan
-from learner.job.damping import Scaling
+from learner.job.damping import UNKNOWN
 from learner.job.forms import MixingRow
 from learner.protocol.channel import Buffer
 from overlay.identity.ids import short
@@ -141,8 +141,7 @@ class Gathered:
     sits_out: bool = False  # true if this peer lacks the joint model, and so exchanges nothing
     # The plan of this exchange; None if it is the same as without a plan.
     plan: ExchangePlan | None = None
-    # By how much the partners have agreed to shorten their steps (`learner.job.damping`).
-    scaling: Scaling = field(default_factory=Scaling)
+    damping: float = UNKNOWN  # on which the partners agree (`learner.job.damping`)
 
     @property
     def models(self) -> int:

@@ -21,7 +21,7 @@ model, and the round has no result and uses up none of the job's rounds.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import ClassVar, Protocol, runtime_checkable
 
 import trio
@@ -33,7 +33,7 @@ from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Note
 from gossipd.messages import NO_MESSAGE, Message
-from learner.job.damping import Scaling
+from learner.job.damping import UNKNOWN
 from learner.job.plans import UNPLANNED, Turn
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
@@ -53,12 +53,10 @@ class Setup:
     job: Job
     configured: Configured  # the learner's reply to Configure
     take_model: TakeModel
-    # The next three are functions, because the leader may announce them after the run has begun:
-    # whether the run has a plan, whether a small network mixes on the complete graph, and whether
-    # steps may be shortened (`learner.job.damping`).
+    # The next two are functions, because the leader may announce them after the run has begun:
+    # whether the run has a plan, and whether a small network mixes on the complete graph.
     has_plan: Callable[[], bool] = lambda: False
     mixes_with_all: Callable[[], bool] = lambda: False
-    scales_steps: Callable[[], bool] = lambda: False
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +73,7 @@ class Trained:
     # Whether the run would end now. An exchange that can wait without a limit then gives up.
     is_run_over: Callable[[], bool] = lambda: False
     is_idle: bool = False  # True if the round has taken no training step (`learner.job.lags`)
-    # By how much this peer shortens its steps (`learner.job.damping`).
-    scaling: Scaling = field(default_factory=Scaling)
+    damping: float = UNKNOWN  # for the partners (`learner.job.damping`)
 
 
 @dataclass(frozen=True, slots=True)

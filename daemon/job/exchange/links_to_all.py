@@ -10,7 +10,7 @@ from daemon.job.life import Activity, State
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.waiting import REPORT_S
 from learner.job.plans import topology_for
-from learner.job.sections.plan import DAMPING_SINCE
+from learner.job.sections.plan import JOINT_MODEL_SINCE
 from learner.job.settings import Job
 
 LINKS_S = 5.0  # how long a round waits for links that it has just asked for
@@ -76,7 +76,9 @@ def choose_graph(local: LocalPeer, job: Job) -> None:
     overlay = local.overlay
     learners = overlay.graph.learners()
     name = job.gossip.topology
-    if all(overlay.version_of(peer) >= DAMPING_SINCE for peer in overlay.links.keys() & learners):
+    if all(
+        overlay.version_of(peer) >= JOINT_MODEL_SINCE for peer in overlay.links.keys() & learners
+    ):
         name = topology_for(job, len(learners))
     if overlay.graph.choice.name != name:
         overlay.set_topology(replace(overlay.graph.choice, name=name))

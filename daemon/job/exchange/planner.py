@@ -62,7 +62,7 @@ from learner.job.plans import (
     next_turn,
     workload_of,
 )
-from learner.job.sections.plan import DAMPING_SINCE, PLANS_SINCE
+from learner.job.sections.plan import OUTER_RULE_SINCE, PLANS_SINCE
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
     Encode,
@@ -263,11 +263,11 @@ class Planner:
             turn = self._turn_of_others(number) or turn
         self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
         self.exchange_round = number + self.turn.span - 1
-        # Measure the lines if a plan has to be chosen. Releases before DAMPING_SINCE cannot plan
+        # Measure the lines if a plan has to be chosen. Releases before OUTER_RULE_SINCE cannot plan
         # with this one.
         if (
             not self._job.plan.is_fixed
-            and self._all_speak(DAMPING_SINCE)
+            and self._all_speak(OUTER_RULE_SINCE)
             and not self._has_holders()
         ):
             await self.rates.probe(self._partners())
@@ -446,7 +446,7 @@ class Planner:
         learners = {*local.overlay.graph.learners(), *self._partners()}  # the graph may be stale
         for peer in peers:
             may_train = peer in learners and not local.ignores(peer)
-            if may_train and local.overlay.version_of(peer) >= DAMPING_SINCE:
+            if may_train and local.overlay.version_of(peer) >= OUTER_RULE_SINCE:
                 local.send(peer, self._own_conditions)
                 self._informed.add(peer)
             else:
@@ -476,7 +476,7 @@ class Planner:
                     local.view.has_announced(peer) and peer not in notes.with_plan
                     for peer in partners
                 )
-                if is_unplanned or not self._all_speak(DAMPING_SINCE):
+                if is_unplanned or not self._all_speak(OUTER_RULE_SINCE):
                     return notes_ahead
                 awaited = [
                     peer

@@ -114,10 +114,7 @@ class RoundExchange:
         self._announced_to: set[str] = set()
         self._receivers = Receivers()
         self._lags = Lags(job)  # tracks this peer's lag, and changes the weights beside idle peers
-        self._scales_steps = setup.scales_steps
-        # By how much this peer shortens its steps, as it announces in this round. Partners agree on
-        # a common scaling from these announcements (`learner.job.damping`).
-        self._scaling = damping.Scaling()
+        self._damping = damping.UNKNOWN  # what this peer announces in this round
         self._inbox = Inbox(
             local.overlay,
             setup.nursery,
@@ -299,11 +296,7 @@ class RoundExchange:
         if not trained.is_idle:
             self._lags.on_steps(number)
         self._background.is_idle = trained.is_idle
-        self._scaling = damping.Scaling()
-        if trained.scaling.kind and self._scales_steps():
-            self._scaling = damping.announced(
-                trained.scaling, is_complete=is_complete(self._local, number)
-            )
+        self._damping = trained.damping
         if trained.is_cut_off:
             gathered = Gathered()
         else:
@@ -312,13 +305,12 @@ class RoundExchange:
                 await keep_pace(self._local, trained, self.lead)
             gathered = await self._exchange(number, trained.local_s)
         row = self._weigh(number, gathered.row, trained.message.message)
-        scalings = {
-            peer: _scaling_in(self._local.view.announced(peer, number)) for peer in row.weights
-        }
+        notes = (self._local.view.announced(peer, number) for peer in row.weights)
+        dampings = [note.change_damping for note in notes if note is not None]
         gathered = replace(
             gathered,
             row=row,
-            scaling=damping.agreed(row, self._scaling, scalings),
+            damping=damping.agreed([self._damping, *dampings]),
             copies=self._messages.held,
             exchanged=self._exchanged,
             waited_s=max(0.0, gathered.waited_s + planner.waited_s - planner.pauses.waited_s),
@@ -549,10 +541,7 @@ class RoundExchange:
                 line_s=line_s,
                 lag=lag,
                 form=text_of(self.planner.decision.form),
-                optimizer=self._scaling.kind,
-                damping=self._scaling.damping,
-                rate_share=self._scaling.rate_share,
-                distance=self._scaling.distance,
+                change_damping=self._damping,
             )
 
         self._announced = note_of(NOTHING)
@@ -618,9 +607,3 @@ class RoundExchange:
         if message is None or isinstance(form, Compressed):
             return False
         return len(message.vectors) != self._configured.message_bytes
-
-
-def _scaling_in(note: Announce | None) -> damping.Scaling:
-    if note is None:
-        return damping.Scaling()
-    return damping.Scaling(note.optimizer, note.damping, note.rate_share, note.distance)

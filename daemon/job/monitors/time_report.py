@@ -17,7 +17,7 @@ from gossipd.quantities import data_size, factor_in_words, plan_in_words
 from learner.job.combinations import allows_clock
 from learner.job.planning import GOOD_SHARE, MIN_MESSAGE_BYTES
 from learner.job.plans import why_no_plan
-from learner.job.sections.plan import DAMPING_SINCE
+from learner.job.sections.plan import OUTER_RULE_SINCE
 from learner.job.settings import Job
 
 SEE_MANUAL = "see gossipd manual bandwidth"
@@ -180,7 +180,7 @@ class TimeReport:
         older = [
             peer
             for peer in overlay.links
-            if overlay.version_of(peer) < DAMPING_SINCE and peer in overlay.graph.learners()
+            if overlay.version_of(peer) < OUTER_RULE_SINCE and peer in overlay.graph.learners()
         ]
         return (
             f"compression needs a newer gossipd at {self._local.names_of(older)}" if older else ""

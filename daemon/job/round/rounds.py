@@ -119,7 +119,7 @@ class Rounds:
             is_cut_off=is_cut_off,
             is_run_over=is_run_over,
             is_idle=not done.steps,
-            scaling=done.scaling,
+            damping=done.damping,
         )
         averaged = await self._average(trained, rests=rests)
         del message, trained  # frees the message's memory before the evaluation
@@ -268,7 +268,7 @@ class Rounds:
             # Alone means that no model has arrived, although this peer trains with others.
             is_alone=not gathered.models
             and (gathered.sits_out or self._local.progress.position.had_partners),
-            scaling=gathered.scaling,
+            damping=gathered.damping,
             # The learner measures what this sender's model does to this peer's; '' for none.
             judged=self._evaluator.whom_to_judge(gathered.received),
         )

@@ -22,7 +22,13 @@ from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.sum_notes import GroupTerms, SumState
 from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, WHOLE
 from gossipd.script.model.frozen import agree
-from learner.job.sections.plan import DAMPING_SINCE, MAX_FIXED_ROUNDS, PLANS_SINCE
+from learner.job.damping import UNDAMPED
+from learner.job.sections.plan import (
+    JOINT_MODEL_SINCE,
+    MAX_FIXED_ROUNDS,
+    OUTER_RULE_SINCE,
+    PLANS_SINCE,
+)
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
@@ -270,9 +276,9 @@ class Announce(Packed, frozen=True, tag="round"):
     - `lag`: how many of the last rounds added no training step to the message; 0 unless the sender
       is idle (`learner.job.lags`).
     - `form`: how the message is encoded, in a job with a plan (`exchange.planner`).
-    - `optimizer`, `damping`, `rate_share`, `distance`: how the sender scales its steps. Each step
-      is multiplied by `damping` × `rate_share`. `optimizer` is the optimizer's kind, and `distance`
-      counts the edges to the nearest peer that cannot scale alike (`learner.job.damping.Scaling`).
+    - `optimizer`, `damping`, `rate_share`, `distance`: how a sender of 0.7.0 scales its learning
+      rate. They are not read. With these defaults, such a partner leaves its rate alone.
+    - `change_damping`: the sender's damping (`learner.job.damping`).
     """
 
     run: str
@@ -284,10 +290,11 @@ class Announce(Packed, frozen=True, tag="round"):
     line_s: Annotated[float, since(LINES_SINCE)] = 0.0
     lag: Annotated[int, since(IDLE_SINCE)] = 0
     form: Annotated[str, msgspec.Meta(max_length=64), since(PLANS_SINCE)] = ""
-    optimizer: Annotated[str, msgspec.Meta(max_length=16), since(DAMPING_SINCE)] = ""
-    damping: Annotated[float, msgspec.Meta(ge=0, le=1), since(DAMPING_SINCE)] = 0.0
-    rate_share: Annotated[float, msgspec.Meta(ge=0, le=1), since(DAMPING_SINCE)] = 0.0
-    distance: Annotated[int, msgspec.Meta(ge=0, le=1000), since(DAMPING_SINCE)] = 0
+    optimizer: Annotated[str, msgspec.Meta(max_length=16), since(JOINT_MODEL_SINCE)] = ""
+    damping: Annotated[float, msgspec.Meta(ge=0, le=1), since(JOINT_MODEL_SINCE)] = 0.0
+    rate_share: Annotated[float, msgspec.Meta(ge=0, le=1), since(JOINT_MODEL_SINCE)] = 0.0
+    distance: Annotated[int, msgspec.Meta(ge=0, le=1000), since(JOINT_MODEL_SINCE)] = 0
+    change_damping: Annotated[float, msgspec.Meta(ge=0), since(OUTER_RULE_SINCE)] = UNDAMPED
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.lag)
@@ -364,12 +371,12 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     copies: dict[str, Annotated[str, msgspec.Meta(max_length=64)]]
     wants_copies: bool
     whole_work_s: float = 0.0
-    lacks_kernels: Annotated[bool, since(DAMPING_SINCE)] = False
-    partners: Annotated[tuple[str, ...], since(DAMPING_SINCE)] = ()
-    refused: Annotated[tuple[str, ...], since(DAMPING_SINCE)] = ()
-    unlinked: Annotated[tuple[str, ...], since(DAMPING_SINCE)] = ()
-    max_s: Annotated[float, msgspec.Meta(ge=0), since(DAMPING_SINCE)] = 0.0
-    min_rate: Annotated[float, msgspec.Meta(ge=0), since(DAMPING_SINCE)] = 0.0
+    lacks_kernels: Annotated[bool, since(JOINT_MODEL_SINCE)] = False
+    partners: Annotated[tuple[str, ...], since(JOINT_MODEL_SINCE)] = ()
+    refused: Annotated[tuple[str, ...], since(JOINT_MODEL_SINCE)] = ()
+    unlinked: Annotated[tuple[str, ...], since(JOINT_MODEL_SINCE)] = ()
+    max_s: Annotated[float, msgspec.Meta(ge=0), since(JOINT_MODEL_SINCE)] = 0.0
+    min_rate: Annotated[float, msgspec.Meta(ge=0), since(JOINT_MODEL_SINCE)] = 0.0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)

@@ -14,8 +14,10 @@ from typing import Annotated
 
 import msgspec
 
+from learner.job.damping import UNDAMPED
+from learner.job.sections.plan import OUTER_RULE_SINCE
 from learner.protocol.sums import KEY_BYTES
-from overlay.wire.codec import Packed
+from overlay.wire.codec import Packed, since
 
 MAX_HEARD = 32  # the most members in `GroupTerms.hears`, from which a peer chooses a group
 MAX_EXPONENTS = 16
@@ -51,12 +53,14 @@ class Ready(Packed, frozen=True):
     - `exponents`: one for each kind of value, such as parameters or buffers. These values are below
       2**exponent in magnitude, which sets the scale for adding them as integers.
     - `counts`: false if the update has only zeros, which hide no other update.
+    - `damping`: see `learner.job.damping`. It follows from earlier sums alone.
     """
 
     key: bytes
     weight: float
     exponents: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_EXPONENTS)]
     counts: bool = True
+    damping: Annotated[float, msgspec.Meta(ge=0), since(OUTER_RULE_SINCE)] = UNDAMPED
 
     def __post_init__(self) -> None:
         if len(self.key) != KEY_BYTES:
@@ -67,6 +71,11 @@ class Ready(Packed, frozen=True):
             abs(exponent) > MAX_EXPONENT for exponent in self.exponents
         ):
             raise ValueError("number out of range")
+
+    @property
+    def summand(self) -> tuple[bytes, float, tuple[int, ...], bool]:
+        """The fields on which the sum depends. Members of all releases get them."""
+        return self.key, self.weight, self.exponents, self.counts
 
 
 class GroupTerms(Packed, frozen=True, tag="terms"):

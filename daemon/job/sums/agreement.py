@@ -500,8 +500,9 @@ class Agreement:
         # A sum of only zeros reveals nothing, so it needs no approval.
         if not_idle and not self._approved.admits(group, not_idle, repeats=self._update_repeats):
             return None
+        summands = {peer: ready.summand for peer, ready in ready_by_member.items()}
         return MaskForGroup(
-            sum_digest=_digest((self._run, self.joint, ready_by_member)),
+            sum_digest=_digest((self._run, self.joint, summands)),
             joint=self.joint,
             members=ready_by_member,
         )

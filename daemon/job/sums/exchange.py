@@ -35,6 +35,7 @@ from daemon.job.sums.events import Cause, MaskForGroup, Waiting
 from daemon.job.sums.reporting import SumReporter
 from daemon.job.sums.transfers import SHARE, SLICE, Incoming, Served, all_reduce
 from daemon.storage.store import StoreFailed
+from learner.job import damping
 from learner.job.forms import MixingRow
 from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.job.sizes import weighs_records
@@ -185,7 +186,7 @@ class SumExchange:
             wake=self._local.touch_round,
         )
         try:
-            self._offer(number, offered)
+            self._offer(trained, offered)
             # Request the shares and slices in advance, so that they leave as soon as they exist.
             incoming.ask(driver.agreement.proposed)
             with self._reporter.waiting():
@@ -221,12 +222,14 @@ class SumExchange:
 
     # One sum.
 
-    def _offer(self, number: int, offered: commands.SumOffered) -> None:
+    def _offer(self, trained: Trained, offered: commands.SumOffered) -> None:
         local = self._local
         weight = local.sizes.own if weighs_records(self._job) else 1
-        ready = Ready(offered.key, float(weight), offered.exponents, offered.counts)
+        ready = Ready(
+            offered.key, float(weight), offered.exponents, offered.counts, trained.damping
+        )
         joint = Joint(
-            round=number - 1, earlier=local.progress.position.earlier, digest=offered.digest
+            round=trained.round - 1, earlier=local.progress.position.earlier, digest=offered.digest
         )
         self._reporter.sums.repeats = offered.repeats
         self._driver.follow()
@@ -326,6 +329,7 @@ class SumExchange:
             idle_s=self._reporter.idle_s,
             early_s=driver.early_s(others, began),
             summed=others,
+            damping=damping.agreed(ready.damping for ready in mask.members.values()),
         )
         self._local.progress.waits.add_wait(
             began + self._reporter.idle_s, driver.ready_times(others)

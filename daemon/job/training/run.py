@@ -134,7 +134,6 @@ class Run:
             take_model=self._take_model,
             has_plan=is_planned,
             mixes_with_all=lambda: choice().mixes_with_all,
-            scales_steps=lambda: choice().scales_steps,
         )
         exchange_class = exchange_of(job)
         self.exchange = exchange_class(setup)

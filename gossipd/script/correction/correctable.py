@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.hooks.step_hooks import runs_hooks
+from gossipd.script.model.buckets import DEVICE_PIECE_VALUES
 from gossipd.script.model.tensors import local_shard
 from gossipd.system.machine import free_memory_bytes, usable_memory_bytes
 
@@ -21,9 +22,12 @@ if TYPE_CHECKING:
 # (docs/measurements/speed.md): in the learner, and in the segments.
 LEARNER_BYTES = 12
 SEGMENT_BYTES = 8
-# The same in the script's process: for the sum of the gradients, for the correction, and during one
-# step for the lookahead and a copy of the weights.
+# The same in the script's process: for the sum of the gradients, for the correction, and at most
+# during one step for the lookahead and a copy of the weights.
 SCRIPT_BYTES = 12
+# Temporary tensors need so many bytes for each value of the largest bucket, and of one piece of it.
+BUCKET_BYTES = 10
+PIECE_BYTES = 12
 # SCAFFOLD may take this fraction of a machine's or a GPU's total memory, and this fraction of the
 # memory that is free before the first step. Both are guesses: training needs the rest.
 MAX_MEMORY_FRACTION = 0.25
@@ -54,19 +58,28 @@ def searches_line(optimizer: Any) -> bool:
     return any("line_search_fn" in group for group in optimizer.param_groups)
 
 
+def script_bytes(sizes: Sequence[int]) -> int:
+    """Return the most memory that the correction of tensors of these sizes takes on a device."""
+    piece = min(sum(sizes), DEVICE_PIECE_VALUES)
+    return SCRIPT_BYTES * sum(sizes) + BUCKET_BYTES * max(piece, *sizes) + PIECE_BYTES * piece
+
+
 def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
     """Say why SCAFFOLD's extra memory does not fit on some device, or return ''."""
     import torch
 
     values = sum(weight.numel() for weight in parameters)
     needed = {torch.device("cpu"): (LEARNER_BYTES + SEGMENT_BYTES) * values}
+    sizes_by_device: dict[Any, list[int]] = {}
     for weight in map(local_shard, parameters):
         # A single process on the CPU needs SCRIPT_BYTES only if the job has an overlap. That is not
         # known yet, so they are not counted. The limits leave room for them.
         if weight.is_cpu and processes == 1:
             continue
         device = weight.device if weight.is_cuda else torch.device("cpu")
-        needed[device] = needed.get(device, 0) + SCRIPT_BYTES * weight.numel()
+        sizes_by_device.setdefault(device, []).append(weight.numel())
+    for device, sizes in sizes_by_device.items():
+        needed[device] = needed.get(device, 0) + script_bytes(sizes)
     for device, size in needed.items():
         if size <= _granted_bytes.get(device, 0):
             continue

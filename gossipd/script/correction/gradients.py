@@ -22,7 +22,8 @@ Rules kept here:
 - a value whose gradient is zero gets no correction, because the script may be keeping it fixed;
 - the lookahead is added to the weights within a turn's first step. So code that runs after each
   step, such as a clamp, sees it before any forward pass does;
-- sparse gradients are neither added up nor corrected, because that would make them dense;
+- sparse gradients are neither added up nor corrected, because that would make them dense. The
+  script is told;
 - a sum runs from one snapshot to the next. So the steps of an overlap count towards the next turn.
   They keep the old correction, and get no lookahead.
 """
@@ -34,17 +35,34 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
 from gossipd.script.correction.correctable import searches_line
-from gossipd.script.correction.lookahead import Lasting, Lookahead
-from gossipd.script.correction.step_scale import ScaledRates, kind_of
+from gossipd.script.correction.lookahead import Lookahead, may_mask
 from gossipd.script.hooks.gradient_hooks import GradientHooks
 from gossipd.script.hooks.optimizers import Optimizers
-from gossipd.script.model.buckets import MAX_VALUES, PIECE_VALUES, Bucket, batches, on_host, pieces
+from gossipd.script.model.buckets import (
+    DEVICE_PIECE_VALUES,
+    MAX_VALUES,
+    PIECE_VALUES,
+    Bucket,
+    batches,
+    on_host,
+    pieces,
+)
 from gossipd.script.model.tensors import is_distributed, local_shard, own_shards
 from gossipd.script.processes.ranks import Ranks
+from gossipd.script.terminal import say
 from gossipd.script.transport.segments import Segments
 
 if TYPE_CHECKING:
     from torch import Tensor
+
+# A tensor with so many values is corrected by kernels of its own. A GPU needs about as long to copy
+# it into a bucket and back as to start them.
+ALONE_VALUES = 1 << 17
+SPARSE = (
+    "scaffold gives weights with sparse gradients neither correction nor momentum, so they learn as"
+    " with FedAvg, where a row that few owners use moves slowly. Keep such rows personal, or raise"
+    ' their learning rate. If most weights are sparse, algorithm = "dpsgd" sends less'
+)
 
 
 @dataclass(slots=True, eq=False)
@@ -55,7 +73,6 @@ class _Slot:
     total: Tensor | None = None  # the sum of the weight's gradients in `steps` steps
     steps: int = 0  # the optimizer steps since the sum was cleared
     lookahead: Tensor | None = None  # kept on the CPU until the weight's first gradient
-    shared_weight: Tensor | None = None  # in place only: the weight's part of the shared model
 
 
 @dataclass(slots=True, eq=False)
@@ -81,8 +98,6 @@ class WholeTurnCorrection(Protocol):
 
     why_uncorrected: str
     """Why the gradients cannot be corrected; '' if they can."""
-    step_factor: float
-    optimizer_kind: str
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
         """See `GradientCorrection`."""
@@ -101,14 +116,10 @@ class GradientCorrection:
         self, optimizers: Optimizers, parameters: Callable[[], Sequence[Tensor]], ranks: Ranks
     ) -> None:
         """`parameters` returns the exchanged parameters, in the order of the shared vector."""
-        self.step_factor = 1.0  # multiplies the length of each corrected step; the learner sets it
-        # For the learner's choice of that factor: "sgd" or "adaptive", as of the last turn; '' if
-        # steps cannot be shortened by the learning rate.
-        self.optimizer_kind = ""
         self._optimizers = optimizers
         self._has_sparse_gradients = False
-        self._rates = ScaledRates()  # applies `step_factor` to the learning rates during a step
         self._parameters = parameters
+        self._has_told_of_sparse = False
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty after `end`
         self._bundles: list[_Bundle] = []
@@ -158,10 +169,6 @@ class GradientCorrection:
             for slot, _ in self._slots_of(optimizer):
                 slot.steps -= count
         has_steps = not self._ranks.all(all(slot.steps <= 0 for slot in self._slots.values()))
-        # There are no slots if `end` was called in this turn, as when the guard has discarded
-        # steps. Such a turn says nothing about the optimizer, so the last kind stays.
-        if self._slots:
-            self.optimizer_kind = self._kind() if has_steps else ""
         if has_steps:
             self._zero_stale_sums()
             self._divide_into(out)
@@ -173,7 +180,6 @@ class GradientCorrection:
 
     def end(self) -> None:
         """Drop the sums, and neither add up nor correct gradients until the next `begin_turn`."""
-        self._rates.restore()
         self._slots = {}
         self._bundles = []
         self._skipped.clear()
@@ -184,20 +190,11 @@ class GradientCorrection:
         self._hooks.before_step(optimizer)
 
     def after_step(self) -> None:
-        """Restore the learning rates. Take the lookahead back from each value that the optimizer
-        has left unchanged, because the script keeps that value fixed.
+        """Take the lookahead back from each value that the optimizer has left unchanged, because
+        the script keeps that value fixed.
         """
-        self._rates.restore()
         while self._lookaheads:
             self._lookaheads.pop().take_back()
-
-    def _kind(self) -> str:
-        groups = [group for optimizer in self._optimizers.all for group in optimizer.param_groups]
-        trained = {
-            id(weight) for group in groups for weight in group["params"] if weight.requires_grad
-        }
-        corrects_all = trained <= self._slots.keys() and not self._has_sparse_gradients
-        return kind_of(self._optimizers, corrects_all=corrects_all)
 
     # A step.
 
@@ -214,7 +211,6 @@ class GradientCorrection:
         trained = [(slot, sign, slot.weight.grad) for slot, sign in self._slots_of(optimizer)]
         if all(gradient is None for _, _, gradient in trained):
             return
-        self._rates.scale(optimizer, self.step_factor)
         # A fused optimizer skips the step if `found_inf` is set. Count that in a tensor, because
         # reading the flag would wait for the GPU.
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
@@ -224,16 +220,25 @@ class GradientCorrection:
         by_sign_and_dtype: dict[tuple[int, Any], dict[_Slot, Tensor]] = {}
         for slot, sign, gradient in trained:
             slot.steps += 1
-            self._has_sparse_gradients |= gradient is not None and gradient.is_sparse
-            if gradient is None or gradient.layout != torch.strided:
+            if gradient is None:
+                continue
+            if gradient.layout != torch.strided:
+                slot.lookahead = None
+                self._tell_of_sparse()
                 continue
             is_plain = type(gradient) is torch.Tensor and not gradient.requires_grad
             local = gradient if is_plain else local_shard(gradient)
             by_sign_and_dtype.setdefault((sign, local.dtype), {})[slot] = local
         self._rebundle_if_moved()
+        self._drop_lookaheads_without_rate(optimizer)
         for (sign, dtype), gradients in by_sign_and_dtype.items():
             for bundle in self._bundles:
                 self._correct_bundle(bundle, optimizer, gradients, sign=sign, dtype=dtype)
+
+    def _tell_of_sparse(self) -> None:
+        if not self._has_told_of_sparse:
+            self._has_told_of_sparse = True
+            say(SPARSE)
 
     def _correct_bundle(
         self,
@@ -273,36 +278,51 @@ class GradientCorrection:
         """Add a bucket's flat gradient to its sum, and then add the correction to `flat` in place.
         `parts` has each slot's own gradient, or None.
         """
-        import torch
-
         # A fused optimizer gets gradients that are still scaled: GradScaler only sets its
         # attributes `grad_scale` (None after `unscale_`) and `found_inf`. The sum needs the
         # unscaled gradient, or zero for a skipped step. The correction must be scaled like `flat`.
-        unscaled_flat = flat
-        correction = bundle.correction
         if (scale := getattr(optimizer, "grad_scale", None)) is not None:
-            factor = scale.to(flat.device)
-            unscaled_flat = flat.float() / factor
-            correction = None if correction is None else correction.float() * factor
+            scale = scale.to(flat.device)
+        counted = flat
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
-            unscaled_flat = torch.where(found_inf.to(flat.device) > 0, 0.0, unscaled_flat)
-        self._look_ahead(bundle, unscaled_flat, parts)
-        # On the CPU, `pieces` cuts a tensor into views that fit into the cache.
+            counted = flat.masked_fill(found_inf.to(flat.device) > 0, 0.0)
+        self._look_ahead(bundle, counted, parts, can_take_back=may_mask(optimizer))
+
         gradient_pieces = pieces(flat)
-        unscaled_pieces = gradient_pieces if unscaled_flat is flat else pieces(unscaled_flat)
-        correction_pieces = None if correction is None else pieces(correction)
+        counted_pieces = gradient_pieces if counted is flat else pieces(counted)
+        correction_pieces = None if bundle.correction is None else pieces(bundle.correction)
         for index, total in enumerate(pieces(bundle.total)):
             if bundle.is_stale:
                 total.zero_()
-            total.add_(unscaled_pieces[index], alpha=sign)
+            if scale is None:
+                total.add_(counted_pieces[index], alpha=sign)
+            else:
+                total.addcdiv_(counted_pieces[index], scale, value=sign)
             if correction_pieces is not None:
-                # `sign().abs_()` is 0 where the gradient is 0, and 1 elsewhere.
-                gradient_pieces[index].addcmul_(
-                    correction_pieces[index], gradient_pieces[index].sign().abs_(), value=sign
-                )
+                gradient = gradient_pieces[index]
+                correction = correction_pieces[index]
+                if scale is not None:
+                    correction = correction * scale
+                gradient.addcmul_(correction, _is_nonzero(gradient), value=sign)
         bundle.is_stale = False
 
-    def _look_ahead(self, bundle: _Bundle, gradient: Tensor, parts: list[Tensor | None]) -> None:
+    def _drop_lookaheads_without_rate(self, optimizer: Any) -> None:
+        """A learning rate of zero keeps weights fixed. Reading it may wait for the GPU, so do that
+        only while a lookahead is due."""
+        for group in optimizer.param_groups:
+            slots = (self._slots.get(id(weight)) for weight in group["params"])
+            due = [
+                slot
+                for slot in slots
+                if slot and slot.lookahead is not None and slot.weight.grad is not None
+            ]
+            if due and group.get("lr") == 0:
+                for slot in due:
+                    slot.lookahead = None
+
+    def _look_ahead(
+        self, bundle: _Bundle, gradient: Tensor, parts: list[Tensor | None], *, can_take_back: bool
+    ) -> None:
         """Add the lookahead to the weights that have their first gradient of the turn."""
         import torch
 
@@ -316,16 +336,9 @@ class GradientCorrection:
             [slot.lookahead if slot else None for slot in due], torch.bfloat16
         )
         lookahead = Lookahead(bundle.bucket, [slot.weight if slot else None for slot in due])
-        shared_weight = bundle.slots[0].shared_weight
-        if shared_weight is not None and len(due) == 1 and flat.is_cpu:
-            # This is one large weight with its sum in place. To take the lookahead back after the
-            # step, `Lookahead` usually copies the old weight and its shift. `Lasting` gives it two
-            # tensors that outlast the step instead: the shared model has the old weight, and the
-            # sum will equal this first gradient.
-            lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), bundle.total))
-        else:
-            lookahead.add(flat, gradient)
-        self._lookaheads.append(lookahead)
+        lookahead.add(flat, gradient, can_take_back=can_take_back)
+        if can_take_back:
+            self._lookaheads.append(lookahead)
         for slot in filter(None, due):
             slot.lookahead = None
 
@@ -350,9 +363,8 @@ class GradientCorrection:
         if in_place is not None and not self._is_distributed(weights):
             self._is_in_place = True
             totals = _split_vector(in_place.gradient, torch.float32, weights)
-            shared_weights = _split_vector(in_place.model, torch.float32, weights)
-            for weight, total, shared_weight in zip(weights, totals, shared_weights, strict=True):
-                self._slots[id(weight)] = _Slot(weight, total, shared_weight=shared_weight)
+            for weight, total in zip(weights, totals, strict=True):
+                self._slots[id(weight)] = _Slot(weight, total)
         self._make_bundles()
 
     def _make_bundles(self) -> None:
@@ -364,9 +376,11 @@ class GradientCorrection:
         # All buckets of one dtype share a workspace, because they are corrected in order.
         workspaces: dict[Any, Tensor] = {}
         pairs = ((local_shard(slot.weight), slot) for slot in self._slots.values())
-        # A batch has tensors of one device and dtype. On the CPU, small tensors share a batch of at
-        # most PIECE_VALUES values, and a larger tensor is alone.
-        for parts, slots in batches(pairs, max_on_host=PIECE_VALUES):
+        # A batch has tensors of one device and dtype. Only small tensors share one: gathering and
+        # scattering a gradient would add more than half to the memory traffic of its correction.
+        for parts, slots in batches(
+            pairs, DEVICE_PIECE_VALUES, max_on_host=PIECE_VALUES, alone_values=ALONE_VALUES
+        ):
             bucket = Bucket(parts)
             # In place, the slots' sums are adjacent in the shared memory, so this returns a view.
             total = bucket.gather([slot.total for slot in slots], torch.float32)
@@ -493,6 +507,11 @@ class GradientCorrection:
 
     def _is_distributed(self, weights: Sequence[Tensor]) -> bool:
         return any(is_distributed(weight, self._ranks) for weight in weights)
+
+
+def _is_nonzero(values: Tensor) -> Tensor:
+    """Return a mask in the dtype that is fastest: floats on the CPU, and single bytes on a GPU."""
+    return values.sign().abs_() if values.is_cpu else values != 0
 
 
 def _split_vector(

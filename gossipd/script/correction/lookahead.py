@@ -1,22 +1,19 @@
 """Adds the lookahead of `scaffold` to the weights, before a turn's first optimizer step.
 
-As in Nesterov's method, the lookahead shifts the weights along the outer momentum, which is a
-running average of the mixed model's changes. It must not move values that the script keeps fixed,
-such as pruned weights. Hence the rules:
-- a value whose gradient is zero gets no lookahead;
-- neither does a value that is exactly zero, because it may be pruned. The next rule cannot protect
-  it: once it is shifted, weight decay changes it, so it no longer looks fixed;
-- the lookahead is taken back from a value that the optimizer then leaves unchanged, for example
-  with a learning rate of zero, or with a mask within its step.
-
-Masks are 0 or 1 in a float dtype: on the CPU, comparisons and `where` take several times as long.
+As in Nesterov's method, the lookahead shifts the weights along the outer momentum, which is the
+mixed model's last move. It must not move values that the script keeps fixed, such as pruned
+weights. Hence the rules:
+- a value whose gradient or learning rate is zero gets no lookahead;
+- neither does a value that is exactly zero, because it may be pruned;
+- an optimizer that is not PyTorch's own may have a mask within its step. So the lookahead is taken
+  back from a value that such an optimizer leaves unchanged. In 16 bits, small steps round away, so
+  there only a tensor that is unchanged as a whole counts as fixed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from gossipd.script.model.buckets import Bucket, pieces
 from gossipd.script.model.tensors import local_shard
@@ -25,38 +22,9 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 
-@dataclass(frozen=True, slots=True)
-class _Piece:
-    """What is needed to take back the lookahead of one piece.
-
-    - `before`: the weights before the lookahead;
-    - `lookahead`: the shift of these weights;
-    - `gradient`: the gradient that masks the shift, or None if `lookahead` is masked already.
-    """
-
-    before: Tensor
-    lookahead: Tensor
-    gradient: Tensor | None = None
-
-    def masked(self) -> Tensor:
-        """Return the shift, with zeros where the weight or its gradient is zero."""
-        if self.gradient is None:
-            return self.lookahead
-        is_free = self.before.sign().mul_(self.gradient.sign()).abs_()
-        return is_free * self.lookahead
-
-
-@dataclass(frozen=True, slots=True)
-class Lasting:
-    """Flat tensors that stay valid after the step. With them, `Lookahead.add` need not copy the old
-    weights and the masked shift for `take_back`.
-
-    - `weights`: the old weights, in shared memory. The script may have changed its own since;
-    - `gradient`: a tensor that will hold the step's uncorrected gradient after the step.
-    """
-
-    weights: Tensor
-    gradient: Tensor
+def may_mask(optimizer: Any) -> bool:
+    """Whether an optimizer may keep a value fixed that has a gradient and a learning rate."""
+    return not type(optimizer).__module__.startswith("torch.optim.")
 
 
 class Lookahead:
@@ -68,28 +36,18 @@ class Lookahead:
         """
         self._bucket = bucket
         self._weights = weights
-        self._pieces: list[_Piece] = []
+        # For each piece of the flat tensor: the weights before the lookahead, and their shift.
+        self._undo: list[tuple[Tensor, Tensor]] = []
 
-    def add(self, lookahead: Tensor, gradient: Tensor, lasting: Lasting | None = None) -> None:
-        """Move the weights, and remember what `take_back` needs. The tensors are flat, and
-        `lookahead` has to outlast the step.
-        """
+    def add(self, lookahead: Tensor, gradient: Tensor, *, can_take_back: bool) -> None:
+        """Move the weights. The tensors are flat. `can_take_back` keeps a copy of the weights."""
         parts = self._parts()
         flat = self._bucket.gather(parts, self._bucket.dtype)
-        shifts = pieces(lookahead)
-        lasting_pieces = []
-        if lasting is not None:
-            lasting_pieces = list(
-                map(_Piece, pieces(lasting.weights), shifts, pieces(lasting.gradient))
-            )
-        columns = zip(pieces(flat), shifts, pieces(gradient), strict=True)
-        for index, (values, shift, piece_gradient) in enumerate(columns):
-            masked = _Piece(values, shift, piece_gradient).masked()
-            # Copy a piece only if shared memory does not have its current weights.
-            if lasting_pieces and _are_equal(values, lasting_pieces[index].before):
-                self._pieces.append(lasting_pieces[index])
-            else:
-                self._pieces.append(_Piece(values.clone(), masked.to(shift.dtype)))
+        columns = zip(pieces(flat), pieces(lookahead), pieces(gradient), strict=True)
+        for values, shift, piece_gradient in columns:
+            masked = values.sign().mul_(piece_gradient.sign()).abs_().mul_(shift).to(shift.dtype)
+            if can_take_back:
+                self._undo.append((values.clone(), masked))
             values.add_(masked)
         self._bucket.scatter(flat, parts)
 
@@ -99,18 +57,17 @@ class Lookahead:
 
         parts = self._parts()  # the optimizer may have replaced a weight's `data`
         flat = self._bucket.gather(parts, self._bucket.dtype)
-        for values, piece in zip(pieces(flat), self._pieces, strict=True):
-            # Recompute the values that `add` has left. The mask is 1 where the optimizer has
-            # changed them since. There `lerp` keeps the value, and elsewhere it takes `before`.
-            moved = (piece.before + piece.masked()).to(values.dtype)
-            has_changed = moved.sub_(values).sign_().abs_()
-            torch.lerp(piece.before, values, has_changed, out=values)  # exact for 0 and 1
+        has_changed = torch.empty_like(flat, dtype=torch.bool)
+        columns = list(zip(pieces(flat), pieces(has_changed), self._undo, strict=True))
+        for values, changed, (before, shift) in columns:
+            torch.ne(values, (before + shift).to(values.dtype), out=changed)
+        if flat.element_size() < 4:
+            for of_tensor in self._bucket.views(has_changed):
+                of_tensor.fill_(of_tensor.any())
+        for values, changed, (before, _) in columns:
+            torch.where(changed, values, before, out=values)
         self._bucket.scatter(flat, parts)
 
     def _parts(self) -> list[Tensor | None]:
         """Return this process's shard of each weight, without a copy."""
         return [None if weight is None else local_shard(weight) for weight in self._weights]
-
-
-def _are_equal(values: Tensor, others: Tensor) -> bool:
-    return values.dtype == others.dtype and not (values - others).abs_().sum()

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 PIECE_VALUES = 1 << 16  # four pieces of float32 fit into a cache of 1 MB
+DEVICE_PIECE_VALUES = 1 << 22  # limits the temporary tensors on a device
 # The most values in a bucket. At 128 MB, the time to start its kernels is already negligible.
 MAX_VALUES = 1 << 25
 
@@ -128,21 +129,26 @@ class Bucket:
 
 
 def batches(
-    pairs: Iterable[tuple[Tensor, T]], max_values: float = MAX_VALUES, *, max_on_host: float = 0
+    pairs: Iterable[tuple[Tensor, T]],
+    max_values: float = MAX_VALUES,
+    *,
+    max_on_host: float = 0,
+    alone_values: float = math.inf,
 ) -> Iterator[tuple[list[Tensor], list[T]]]:
     """Yield batches of tensors of the same device and dtype, which can share a bucket.
 
     Each tensor comes with a *companion*: any value that the caller wants back with it. A batch has
     at most `max_values` values on a device, and `max_on_host` on the CPU. A larger tensor is a
-    batch by itself, and so is every CPU tensor with the default of 0. `pairs` is read lazily, so a
-    generator need not hold all its tensors at once.
+    batch by itself, and so is every CPU tensor with the default of 0, and every tensor with at
+    least `alone_values`. `pairs` is read lazily, so a generator need not hold all its tensors at
+    once.
     """
     # By device and dtype: the batch that is being filled, and its number of values.
     open_batches: dict[Any, tuple[list[Tensor], list[T]]] = {}
     sizes = Counter[Any]()
     for tensor, companion in pairs:
         limit = max_on_host if tensor.is_cpu else max_values
-        if not limit or is_wrapper(tensor):
+        if not limit or is_wrapper(tensor) or tensor.numel() >= alone_values:
             yield [tensor], [companion]
             continue
         kind = (tensor.device, tensor.dtype)
@@ -170,10 +176,11 @@ def on_host(
 
 
 def pieces(flat: Tensor) -> Sequence[Tensor]:
-    """Cut a flat tensor into views that fit the CPU's cache. On a device it stays whole."""
-    if flat.numel() <= PIECE_VALUES or not flat.is_cpu:
+    """Cut a flat tensor into views. On the CPU, they fit into the cache."""
+    size = PIECE_VALUES if flat.is_cpu else DEVICE_PIECE_VALUES
+    if flat.numel() <= size:
         return (flat,)
-    return flat.tensor_split(list(range(PIECE_VALUES, flat.numel(), PIECE_VALUES)))
+    return flat.tensor_split(list(range(size, flat.numel(), size)))
 
 
 def clones(tensors: Sequence[Tensor]) -> list[Tensor]:

@@ -27,9 +27,7 @@ class Turn:
     - `judges`: true if the script's guard must check its steps (`gossipd.script.guard.outliers`);
     - `norm`: the norm of the model's parameters, for that check;
     - `corrected`: true if shared memory has a correction for the gradients
-      (`gossipd.script.correction.gradients`);
-    - `factor`: multiplies the length of each corrected step
-      (`gossipd.script.correction.step_scale`).
+      (`gossipd.script.correction.gradients`).
     """
 
     round: int
@@ -46,7 +44,6 @@ class Turn:
     judges: bool = False
     norm: float = 0.0
     corrected: bool = False
-    factor: float = 1.0
 
     @property
     def last_round(self) -> int:
@@ -62,7 +59,10 @@ class Turn:
 class Snapshot:
     """Write the weights and the mean gradient to shared memory. On the wire, this is `write`.
 
-    The fields matter only after a turn with both `seconds` and `mu`. They prepare its update for
+    `is_edited` is true if the learner will shorten the turn's change. An overlap must begin at the
+    result, so a script that has one waits for `Proceed`.
+
+    Two fields matter only after a turn with both `seconds` and `mu`. They prepare its update for
     being scaled to the effective steps (`rescale` in `gossipd.script.optimization.momentum`):
 
     - `carry`: how far the weights first move along the turn's initial momentum;
@@ -71,6 +71,12 @@ class Snapshot:
 
     carry: float = 0.0
     counts: float = 1.0
+    is_edited: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Proceed:
+    """Begin the overlap, from the message's model."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,10 +125,13 @@ class Closed:
     """The connection has ended. The learner does not send this; the script's side makes it."""
 
 
-Request = Turn | Snapshot | Undo | Evaluate | Pause | Resume | Say | Refuse | Finish | Closed
+Request = (
+    Turn | Snapshot | Proceed | Undo | Evaluate | Pause | Resume | Say | Refuse | Finish | Closed
+)
 _TYPES: dict[str, type[Request]] = {
     "turn": Turn,
     "write": Snapshot,
+    "proceed": Proceed,
     "undo": Undo,
     "evaluate": Evaluate,
     "pause": Pause,

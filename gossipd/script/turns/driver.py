@@ -33,6 +33,7 @@ from gossipd.script.transport.connection import Attachment, Connection
 from gossipd.script.transport.requests import (
     Evaluate,
     Finish,
+    Proceed,
     Received,
     Refuse,
     Say,
@@ -356,9 +357,10 @@ class Turns:
             case Snapshot():
                 self.local.before_snapshot(effect)
                 has_gradient = self._handover.snapshot(self._attachment, self.steps.per_turn)
-                self._connection.send(
-                    "written", gradient=has_gradient, optimizer=self._handover.optimizer_kind
-                )
+                waits = self._state.phase is Phase.OFFERING
+                self._connection.send("written", gradient=has_gradient, waits=waits)
+            case Proceed():
+                self._connection.send("loaded")
             case Apply(changed, keeps_steps):
                 if changed is None:  # the whole model is replaced
                     self.local.forget_model()

@@ -196,9 +196,9 @@ class Handover:
     def _sent(self, attachment: Attachment) -> memoryview | None:
         return attachment.segments.sent if attachment.segments and self._has_overlap else None
 
-    def take_correction(self, attachment: Attachment, *, is_zero: bool, step_factor: float) -> None:
+    def take_correction(self, attachment: Attachment, *, is_zero: bool) -> None:
         """With `is_zero`, this turn has no correction, so the gradients are only added up for their
-        mean. `step_factor` multiplies the length of the turn's steps.
+        mean.
         """
         if not attachment.welcome.corrects_gradients:
             return
@@ -207,7 +207,6 @@ class Handover:
                 return
             parameters = self._trained.exchanged_parameters
             self._correction = GradientCorrection(self._optimizers, parameters, self._ranks)
-        self._correction.step_factor = step_factor
         segments = attachment.segments
         if segments is None:  # this process gets the correction from the first one
             self._correction.begin_turn(None)
@@ -219,11 +218,6 @@ class Handover:
             # memory. An overlap forbids that, because the learner uses them during its steps.
             in_place = None if self._has_overlap else segments
             self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
-
-    @property
-    def optimizer_kind(self) -> str:
-        """The kind of optimizer behind the last snapshot's gradient: 'sgd', 'adaptive' or ''."""
-        return "" if self._correction is None else self._correction.optimizer_kind
 
     def end_correction(self) -> None:
         """Drop the sum of the turn's gradients, and correct no gradient until the next turn."""

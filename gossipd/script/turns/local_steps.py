@@ -46,12 +46,8 @@ class LocalSteps:
         if turn.mu and self._optimizers is not None:  # the μ of `qg-dsgdm`
             self._momentum = self._momentum or QuasiGlobalMomentum(self._optimizers)
             self._momentum.begin_round(turn.mu)
-        # Load the correction of `scaffold`, and the factor by which it shortens the steps.
-        self._handover.take_correction(
-            attachment, is_zero=not turn.corrected, step_factor=turn.factor
-        )
-        # A turn by the clock lasts `seconds`, and `share` is its factor for the learning rate. The
-        # scaler's hook must follow the momentum's hook, which has to see the script's own rate.
+        self._handover.take_correction(attachment, is_zero=not turn.corrected)
+        # A turn by the clock lasts `seconds`, and `share` is its factor for the learning rate.
         if turn.seconds:
             self._rate_scaler.begin_turn(turn.share, self._handover.exchanged())
             if self._optimizers is None:

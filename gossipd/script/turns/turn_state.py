@@ -9,6 +9,9 @@ chooses one.
     DETACHED ─ATTACHED→ EXCHANGING ─Turn→ TRAINING ─TurnDone→ OFFERING ─Snapshot, Undo→ EXCHANGING
                                           TRAINING ─TurnDone, ends→ ENDING ─Snapshot, Undo→ ENDED
 
+If the learner edits the snapshot, an overlap must begin at the result. The script then stays in
+OFFERING until `Proceed` brings that.
+
 From every phase, a lost connection leads to DETACHED, and the job's end to LEFT.
 
 A message of the learner (`Received`) has a request, and may announce a model in shared memory. That
@@ -33,6 +36,7 @@ from gossipd.script.transport.requests import (
     Evaluate,
     Finish,
     Pause,
+    Proceed,
     Received,
     Refuse,
     Request,
@@ -137,7 +141,7 @@ class Do(Enum):
 
 
 Event = Script | TurnDone | Received
-Effect = Do | Apply | Turn | Snapshot | Undo | Evaluate | Say | Refuse | Finish
+Effect = Do | Apply | Turn | Snapshot | Proceed | Undo | Evaluate | Say | Refuse | Finish
 Transition = tuple[State, list[Effect]]
 
 # The phase that follows once the learner has accepted or undone a turn.
@@ -202,7 +206,9 @@ def _answer(state: State, request: Request | None) -> Transition:
             state = replace(state, round=request.last_round, rounds_done=request.round - 1)
             state = replace(state, phase=Phase.TRAINING, overlap=request.delay, is_turn_new=True)
             return state, [request]
-        case Snapshot() | Undo():
+        case Snapshot(is_edited=True) if state.phase is Phase.OFFERING and state.overlap:
+            return state, [request]
+        case Snapshot() | Proceed() | Undo():
             return replace(state, phase=_AFTER_VERDICT.get(state.phase, state.phase)), [request]
         case Evaluate() | Say():
             return state, [request]

@@ -7,7 +7,10 @@ from dataclasses import dataclass
 from learner.schema import setting
 
 PLANS_SINCE = 22  # the protocol version
-DAMPING_SINCE = 23  # the version with `learner.job.damping`, and today's compressed messages
+JOINT_MODEL_SINCE = 23  # the version from which a small network keeps one joint model
+# The version with `learner.algorithms.scaffold_outer`. A compressed message refers to the momentum,
+# so earlier versions get whole models.
+OUTER_RULE_SINCE = 24
 MAX_BITS = 8.0
 MAX_FIXED_ROUNDS = 100
 

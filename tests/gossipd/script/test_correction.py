@@ -221,6 +221,31 @@ def test_what_a_script_holds_still_stays_still(hold, dtype):
     assert free.min() > 2
 
 
+@pytest.mark.parametrize("kind", [torch.optim.SGD, Derived])
+def test_a_16_bit_weight_whose_step_rounds_away_gets_its_lookahead(kind):
+    model = nn.ParameterList([torch.ones(2, dtype=torch.bfloat16)])
+    optimizer = kind(model.parameters(), lr=1e-4)
+    turn = Corrected(model, optimizer)
+    turn.begin(lookahead=0.5)
+    model[0].grad = torch.tensor([1.0, 5000.0], dtype=torch.bfloat16)
+    optimizer.step()
+    assert model[0].tolist() == [1.5, 1]
+
+
+def test_an_optimizer_with_a_mask_of_its_own_keeps_single_values_fixed():
+    class Halving(torch.optim.SGD):
+        def step(self):
+            self.param_groups[0]["params"][0].data[1] -= 0.25
+
+    model = nn.ParameterList([torch.ones(2)])
+    optimizer = Halving(model.parameters())
+    turn = Corrected(model, optimizer)
+    turn.begin(lookahead=0.5)
+    model[0].grad = torch.ones(2)
+    optimizer.step()
+    assert model[0].tolist() == [1, 1.25]
+
+
 def test_working_in_shared_memory_changes_no_result():
     def train(*, is_in_place):
         torch.manual_seed(0)
@@ -235,7 +260,6 @@ def test_working_in_shared_memory_changes_no_result():
         hook = GradientCorrection(Optimizers(optimizer), lambda: weights, Ranks())
         for _ in range(2):
             hook.begin_turn(segments.correction, in_place=segments if is_in_place else None)
-            weights[0].data[:100].clamp_(min=0)  # so that one piece is not the shared model's
             for _ in range(2):
                 for weight in weights[:2]:
                     weight.grad = torch.randn_like(weight).relu()
@@ -283,14 +307,16 @@ def test_a_hook_that_the_script_adds_after_attach_follows_the_exchange():
     assert calls == ["exchange", "script"]
 
 
-def test_sparse_gradients_stay_as_they_are():
+def test_sparse_gradients_stay_as_they_are_and_the_script_is_told_once(capsys):
     model = nn.Embedding(5, 2, sparse=True)
     plain = copy.deepcopy(model)
     optimizers = [torch.optim.SparseAdam(m.parameters()) for m in (model, plain)]
     turn = Corrected(model, optimizers[0])
     for module, optimizer in zip((model, plain), optimizers, strict=True):
-        module(torch.tensor([1])).sum().backward()
-        optimizer.step()
+        for _ in range(2):
+            module(torch.tensor([1])).sum().backward()
+            optimizer.step()
+    assert capsys.readouterr().err.count("sparse gradients") == 1
     assert torch.equal(model.weight, plain.weight)
     assert not turn.mean().any()
 

@@ -8,6 +8,7 @@ from gossipd.script.transport.requests import (
     Finish,
     Model,
     Pause,
+    Proceed,
     Received,
     Refuse,
     Resume,
@@ -72,6 +73,17 @@ def test_a_mixed_model_is_applied_when_the_lag_is_over(overlap, steps, event, wa
     state, found = handle(state, event, steps)
     assert found == effects
     assert state.held == (None if effects else event)
+
+
+def test_an_overlap_begins_at_the_edited_snapshot():
+    edited = Received(Snapshot(is_edited=True))
+    state, _ = handle(State(Phase.OFFERING, overlap=2, model_version=0), edited, 0)
+    assert state.must_wait(0)
+    state, effects = handle(state, Received(Proceed(), Model(1, CHANGED)), 0)
+    assert effects == [Apply(CHANGED), Proceed()]
+    assert not state.must_wait(0)
+    for without_overlap in State(Phase.OFFERING), State(Phase.ENDING, overlap=2):
+        assert handle(without_overlap, edited, 0)[0].phase in (Phase.EXCHANGING, Phase.ENDED)
 
 
 @pytest.mark.parametrize(("overlap", "borrowed", "left"), [(29, 0, 29), (29, 8, 21), (3, 8, 0)])

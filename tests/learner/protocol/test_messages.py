@@ -8,7 +8,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossipd.messages import Message, Remedy
-from learner.job.damping import Scaling
 from learner.job.forms import Form
 from learner.job.plans import Turn
 from learner.protocol import means, messages, sums
@@ -56,7 +55,6 @@ BY_TYPE[NearTotal | None] = st.none() | instances(NearTotal)
 BY_TYPE[tuple[Difference | None, ...]] = st.lists(st.none() | instances(Difference)).map(tuple)
 BY_TYPE[messages.Scores | None] = st.none() | instances(messages.Scores)
 BY_TYPE[tuple[sums.Term, ...]] = st.lists(instances(sums.Term), max_size=3).map(tuple)
-BY_TYPE[Scaling] = instances(Scaling)
 BY_TYPE[Turn] = instances(Turn)
 BY_TYPE[Form] = st.one_of(
     [st.builds(form, *[TEXT for _ in form.__struct_fields__]) for form in typing.get_args(Form)]
