@@ -60,7 +60,7 @@ def network(tmp_path_factory):
 
 
 def history_of(peer):
-    return peer.call("metrics.get", limit=ROUNDS)["history"]
+    return peer.call("metrics.get", limit=2 * ROUNDS)["history"]
 
 
 def is_compressed(row):
@@ -139,12 +139,14 @@ def test_a_compressed_run_that_stopped_while_its_steps_were_scaled_goes_on(netwo
     scripts = [network.script(peer, TODAY, peer.name) for peer in peers]
     outcomes = [outcome_of(script)[0] for script in scripts]
     for then, outcome in zip(stopped, outcomes, strict=True):
-        assert outcome["start"]["round"] == STOPS_IN
+        assert outcome["start"]["round"] == STOPS_IN - 1  # the first of the turn
         assert outcome["start"]["error"] == pytest.approx(then["error"], abs=0.1)
         assert outcome["end"]["error"] < 0.07
     assert outcomes[0]["end"]["digest"] == outcomes[1]["end"]["digest"]
     later = [row for row in history_of(peers[0]) if row["round"] > last["round"]]
     exchanges = [row for row in later if not row.get("exchange_round")]
     assert exchanges[0]["step_factor"] == pytest.approx(last["step_factor"], rel=0.5)
-    assert all(row["mixed"] for row in exchanges)
-    assert all(map(is_compressed, exchanges[1:-1]))
+    # The first turn after a restart has one round, and the last ones are shorter and finer.
+    regular = [row for row in exchanges[1:] if row["round"] < ROUNDS - 1]
+    assert regular
+    assert [row for row in regular if not (row["mixed"] and is_compressed(row))] == []

@@ -76,14 +76,15 @@ def store(values, out):
     out[:] = narrow(values)
 
 
-def move(start, momentum, mixed):
-    momentum[:] = narrow(mixed - start)
+def move(start, momentum, mixed, mean_tracker):
+    is_downhill = np.sign(mixed - start) * np.sign(wide(mean_tracker)) < 0
+    momentum[:] = narrow(np.where(is_downhill, mixed - start, np.float32(0)))
     start[:] = mixed
 
 
 def correct(correction, capped, mean_tracker, tracker, gradient, share, kept, cap):
     last = wide(correction)
-    new = last * kept - tracker * share + wide(mean_tracker)
+    new = last * kept - tracker * share + wide(mean_tracker) * np.sign(share)
     correction[:] = narrow(new)
-    capped[:] = narrow(np.copysign(np.minimum(abs(new), cap * abs(gradient)), new) if cap else new)
+    capped[:] = narrow(np.copysign(np.minimum(abs(new), cap * abs(gradient)), new))
     return total(new * last), total(new * new), total(last * last)

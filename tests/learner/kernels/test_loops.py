@@ -40,9 +40,9 @@ def test_each_kernel_has_the_bits_of_the_reference(size):
         ("keep_change", first, second, third),
         ("tracker_of", first, halves[1], F(0.9)),
         ("store", first, halves[1]),
-        ("move", first, halves[1], third),
+        ("move", first, halves[1], third, halves[0]),
         ("correct", *halves, second, third, F(0.7), F(0.9), F(2)),
-        ("correct", *halves, second, third, F(0.7), F(0.9), F(0)),
+        ("correct", *halves, second, third, F(0), F(0.9), F(2)),
     ]
     for name, *arguments in calls:
         ours, theirs = deepcopy(arguments), deepcopy(arguments)
