@@ -69,7 +69,7 @@ class RoundMetrics(RoundFigures):
     steps_s: NotRequired[Annotated[float, "a script's seconds in the round's steps"]]
     plan: NotRequired[Annotated[ExchangePlan, "unless it is that of a job without a plan"]]
     step_factor: NotRequired[
-        Annotated[float, "by which `scaffold` has shortened the steps' change"]
+        Annotated[float, "by which `scaffold` has shortened the round's change"]
     ]
     exchange_round: NotRequired[
         Annotated[

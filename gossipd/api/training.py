@@ -62,7 +62,7 @@ class TimeUse(TypedDict):
     bytes_sent: Annotated[int, "of this run's messages and models, in its rounds and its merge"]
     bytes_received: Annotated[int, "the same from others"]
     plan: Annotated[ExchangePlan | None, "the newest; null if exchanges are as without a plan"]
-    step_factor: Annotated[float, "by which `scaffold` has shortened the last steps; 1 if not"]
+    step_factor: Annotated[float, "by which `scaffold` has shortened the last change; 1 if not"]
     whole_models: Annotated[str, "whose upgrade would let the plan compress, or ''"]
     limit: Annotated[str, "the line, owner or work that keeps the share below a half, or ''"]
     advice: Annotated[str, "what helps against that limit, or ''"]

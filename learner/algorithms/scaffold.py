@@ -90,6 +90,7 @@ TINY = torch.finfo(torch.float32).tiny  # added to avoid log(0) and division by 
 # - "norm", [n, 1]: the norm with which the next mean gradient is compared;
 # - "round", [n, 1]: the last round that had a gradient;
 # - "start": the weights at the start of the round, until `apply`;
+# - "is_shortened": from `_shorten` until `apply`, so that a resumed round is not shortened twice;
 # - "ahead.change": the change made by steps of the next round that were taken during the exchange;
 # - the entries of OF_THE_MESSAGE.
 HISTORY = ("correction", "momentum")
@@ -188,7 +189,8 @@ class ScaffoldRound(Round):
         self._begin(first_round=round - span + 1)
         self._corrector.correct_by(self._correction())
         is_damped = bool((step_factor_of(algorithm) < 1).any())
-        with self._corrector.editing_result(self._shorten if is_damped else None):
+        is_due = is_damped and "is_shortened" not in algorithm.memory
+        with self._corrector.editing_result(self._shorten if is_due else None):
             # The method is private because a public name could clash with one in a user's class.
             algorithm._take_steps()  # noqa: SLF001
         gradient = self._corrector.take_mean_gradient()
@@ -209,7 +211,9 @@ class ScaffoldRound(Round):
 
     @torch.inference_mode()
     def _shorten(self, gradient: Tensor | None) -> None:
-        """Shorten the change that the round's steps have made."""
+        """Shorten the change that the round's steps have made. A value whose lookahead the script
+        has left out, as without a gradient in the first step, gets a part of it here.
+        """
         algorithm = self.algorithm
         start = algorithm.memory["start"].cpu()
         momentum = self._history()["momentum"]
@@ -222,6 +226,7 @@ class ScaffoldRound(Round):
                 gradient=None if gradient is None else gradient[:, place.in_model].cpu(),
                 damping=step_factor_of(algorithm),
             )
+        algorithm.memory = algorithm.memory | {"is_shortened": torch.ones(len(start), 1)}
 
     def _begin(self, first_round: int) -> None:
         """Drop what is out of date from the memory, and store the round's "start"."""
@@ -310,7 +315,7 @@ class ScaffoldRound(Round):
             self._put_model(mixed)
             algorithm.incomplete_rounds = 0
             self._follow_damping()
-        algorithm.memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
+        algorithm.memory = without(algorithm.memory, "start", "is_shortened", *OF_THE_MESSAGE)
 
     def _follow_damping(self) -> None:
         """Without evidence of its own, use the partners' damping, so that all count alike."""
@@ -376,7 +381,7 @@ class ScaffoldRound(Round):
         # This peer has a tracker (1), but a partner has none (the share is below 1).
         is_incomplete = bool(has_tracker[0] > tracker_share[0] + SHARE_ERROR)
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
-        algorithm.memory = without(memory, *OF_THE_MESSAGE) | history
+        algorithm.memory = without(memory, "is_shortened", *OF_THE_MESSAGE) | history
         algorithm.memory |= {
             "mean_gradient": mean_gradient,
             "beta": beta.to(history["momentum"].dtype),

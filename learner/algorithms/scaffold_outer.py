@@ -96,7 +96,7 @@ def shorten(
     gradient, if that is known. Two rules keep what a script holds still:
     - a result lies between the two values that the script has had. So a value that the turn has not
       changed stays, and so does every bound that a script clamps to;
-    - a change that the gradients have not made stays whole, and so does a new zero. The script has
+    - a new zero stays, and so does the change of a value without any gradient. The script has
       set that value itself, or trains it by sparse gradients, which get no momentum in return.
     """
     shortened = (start + lookahead).lerp_(weights, damping)

@@ -24,7 +24,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
@@ -470,20 +470,25 @@ class ScriptTrainer:
         start = None if scaling.stretch == 1 else parameters.clone()
         self.mark_joint(is_joint=False)
         # With `carry` and `counts`, the script scales its momentum to match `stretch`.
+        # A script that ends may have loaded its best weights, which must arrive as they are.
+        edit = None if done.get("ends") else self._edit
         self._server.send(
-            "write", carry=scaling.carry, counts=scaling.counts, is_edited=self._edit is not None
+            "write", carry=scaling.carry, counts=scaling.counts, is_edited=edit is not None
         )
         written = self._server.receive("written")
         self._has_gradient = bool(written.get("gradient"))
         if start is not None:
             # `parameters` is a view of `x`, so it has the new values now. This computes
-            # start + stretch · (new − start).
-            self.put(start.lerp_(parameters, scaling.stretch), (slice(0, self.layout.trained),))
-        if self._edit is not None:
-            self._edit(self.take_mean_gradient())
+            # start + stretch · (new − start), but keeps a value that the script has set to zero.
+            stretched = start.lerp_(parameters, scaling.stretch).masked_fill_(parameters == 0, 0.0)
+            self.put(stretched, (slice(0, self.layout.trained),))
+        if edit is not None:
+            edit(self.take_mean_gradient())
         if written.get("waits"):
-            self._script.send_with_model("proceed")
-            self._server.receive("loaded")  # the mixing must not change `x` before that
+            # The turn is complete. If the script has ended now, the next turn reports that.
+            with suppress(LearnerError):
+                self._script.send_with_model("proceed")
+                self._server.receive("loaded")  # the mixing must not change `x` before that
 
     @contextmanager
     def editing_result(self, edit: EditResult | None) -> Iterator[None]:

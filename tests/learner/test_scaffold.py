@@ -296,6 +296,21 @@ def test_a_round_that_is_resumed_between_two_steps_has_the_same_bits(optimizer):
     assert torch.equal(play(resumed, PATH, range(4, 7)), straight.x)
 
 
+def test_a_round_that_is_resumed_after_its_steps_is_not_shortened_again():
+    problem = Quadratics.random(3)
+    straight, resumed = (
+        begin("scaffold", problem, optimizer=TOO_FAST, local_steps=STEPS) for _ in range(2)
+    )
+    play(straight, ALL_THREE, range(1, 9))
+    assert (scaffold.step_factor_of(straight) < 0.5).all()
+    straight.trainer.begin(9)
+    sent = straight.models(straight.message(9))
+    resumed.restore(straight.state())
+    resumed.trainer.lr_share = 1e-9  # a resumed round takes a further step
+    resumed.trainer.begin(9)
+    torch.testing.assert_close(resumed.models(resumed.message(9)), sent)
+
+
 @pytest.mark.parametrize(("wire", "error"), [("fp32", 0), ("bf16", 0.02), ("int8", 0.04)])
 def test_gradients_travel_in_8_bits_with_scales_of_their_own(wire, error):
     part = SentValues.packed(Fragments(1, trained=70_001, buffers=3), FIELDS["scaffold"])

@@ -64,7 +64,7 @@ class RoundResult:
     bytes_received: int | None = None
     steps_s: float | None = None  # a script's time in its steps, as it has measured that
     plan: ExchangePlan | None = None  # None for an ordinary exchange
-    step_factor: float | None = None  # by which `scaffold` has shortened the steps
+    step_factor: float | None = None  # by which `scaffold` has shortened the round's change
     # Set only in the earlier rounds of a longer turn: the last round, which has the exchange.
     exchange_round: int | None = None
 

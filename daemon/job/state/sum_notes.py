@@ -53,7 +53,8 @@ class Ready(Packed, frozen=True):
     - `exponents`: one for each kind of value, such as parameters or buffers. These values are below
       2**exponent in magnitude, which sets the scale for adding them as integers.
     - `counts`: false if the update has only zeros, which hide no other update.
-    - `damping`: see `learner.job.damping`. It follows from earlier sums alone.
+    - `damping`: see `learner.job.damping`. It follows from earlier sums, and from the rounding of
+      the member's own gradient in them. So it has only two decimals.
     """
 
     key: bytes

@@ -96,7 +96,7 @@ class TimeUse:
     """The times of one run at this peer, since its daemon has started."""
 
     def __init__(self) -> None:
-        self.step_factor = 1.0  # the factor by which `scaffold` has shortened the last steps
+        self.step_factor = 1.0  # the factor by which `scaffold` has shortened the last change
         # The members that prevent compression, because they cannot load numba.
         self.without_kernels: list[str] = []
         self.trouble = ""  # a warning about members that keep disturbing a plan's exchanges

@@ -226,7 +226,7 @@ class SumExchange:
         local = self._local
         weight = local.sizes.own if weighs_records(self._job) else 1
         ready = Ready(
-            offered.key, float(weight), offered.exponents, offered.counts, trained.damping
+            offered.key, float(weight), offered.exponents, offered.counts, round(trained.damping, 2)
         )
         joint = Joint(
             round=trained.round - 1, earlier=local.progress.position.earlier, digest=offered.digest

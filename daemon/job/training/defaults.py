@@ -53,6 +53,7 @@ from learner.job.defaults import (
 )
 from learner.job.lengths import LENGTH_KEYS, WrittenLength
 from learner.job.plans import leaves_graph, may_have_plan
+from learner.job.sections.plan import OUTER_RULE_SINCE
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
 
@@ -210,10 +211,13 @@ class Defaults:
                 return job, last_choice
         if NAME not in open_settings:
             return job, Choice(mixes_with_all=is_graph_open and job.plan.auto, scales_steps=True)
+        # With dpsgd, earlier releases do not tell their owners that partners learn `samples`.
+        has_older = any(version < OUTER_RULE_SINCE for version in self._protocols().values())
+        keeps_equal_weights = bool(traits.uncorrected) and has_older
         job, reason = choose(
             job,
             open_settings,
-            script=traits,
+            script=replace(traits, has_samples=False) if keeps_equal_weights else traits,
             earlier=self._last_trained(runs),
             older_member=self._older_member(job, is_relevant=lambda peer: True),
         )

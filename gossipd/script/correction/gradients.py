@@ -60,8 +60,9 @@ if TYPE_CHECKING:
 ALONE_VALUES = 1 << 17
 SPARSE = (
     "scaffold gives weights with sparse gradients neither correction nor momentum, so they learn as"
-    " with FedAvg, where a row that few owners use moves slowly. Keep such rows personal, or raise"
-    ' their learning rate. If most weights are sparse, algorithm = "dpsgd" sends less'
+    " with FedAvg, where a row that few owners use moves slowly. Raise their learning rate, or keep"
+    " a table that each owner uses alone at home, with attach(personal=[…]). If most weights are"
+    ' sparse, algorithm = "dpsgd" in the job sends less'
 )
 
 
@@ -117,7 +118,6 @@ class GradientCorrection:
     ) -> None:
         """`parameters` returns the exchanged parameters, in the order of the shared vector."""
         self._optimizers = optimizers
-        self._has_sparse_gradients = False
         self._parameters = parameters
         self._has_told_of_sparse = False
         self._ranks = ranks

@@ -8,8 +8,8 @@ is wrapped in `uncompiled`.
 The documented forward hooks cannot do that: the compiler notices a global forward hook, and a hook
 on a single module gets into the copies and the TorchScript that a script saves.
 
-That attribute, `skip_code`, `_disable_dynamo` and `get_eval_frame_callback` are undocumented, so
-only this module uses them.
+That attribute, `skip_code`, `_disable_dynamo` and `set_eval_frame` are undocumented, so only
+this module uses them.
 """
 
 from __future__ import annotations
@@ -65,7 +65,10 @@ def has_compiled_caller() -> bool:
     """Whether the compiler would trace a function that is called now. Only a caller that is
     `passed_over` gets the answer, if this function is too: `uncompiled` turns the compiler off."""
     frames = sys.modules["torch"]._C._dynamo.eval_frame  # noqa: SLF001
-    return frames.get_eval_frame_callback() is not None
+    # In PyTorch 2.6, `get_eval_frame_callback` loses a reference, and so crashes Python.
+    callback = frames.set_eval_frame(None)
+    frames.set_eval_frame(callback)
+    return callback is not None
 
 
 def hide_methods(cls: type, *names: str) -> None:

@@ -360,6 +360,7 @@ class Turns:
                 waits = self._state.phase is Phase.OFFERING
                 self._connection.send("written", gradient=has_gradient, waits=waits)
             case Proceed():
+                self._handover.forget_mixing()
                 self._connection.send("loaded")
             case Apply(changed, keeps_steps):
                 if changed is None:  # the whole model is replaced

@@ -251,6 +251,11 @@ class Handover:
         self._mixing_samples = (before, self._weights.sample())
         self._idle_sample = None
 
+    def forget_mixing(self) -> None:
+        """Do not check the next step against the last `apply`. That has only shortened the script's
+        own change, which a healthy step may undo."""
+        self._mixing_samples = None
+
     @contextmanager
     def showing_shared_model(self, attachment: Attachment) -> Iterator[None]:
         """Load the segment `model` for this block, and restore the script's weights afterwards."""

@@ -6,6 +6,7 @@ from torch import nn
 import gossipd
 
 PRUNED = 40  # the first layer's values that are pruned in mid-run
+BEST = 0.125  # stands for the weights that a script loads at its end
 BOUND = 0.02  # of the second layer's first row
 
 
@@ -24,7 +25,7 @@ def hold(model, optimizer, step):
 
 
 def main():
-    config = gossipd.config(draw=0, optimizer="SGD", lr=0.1, steps=300, holds=False)
+    config = gossipd.config(draw=0, optimizer="SGD", lr=0.1, steps=300, holds=False, ends=0)
     owner, owners = gossipd.part()
     random = torch.Generator().manual_seed(config["draw"])
     centres = 0.5 + 0.4 * torch.randn(owners, 20, generator=random)
@@ -54,6 +55,10 @@ def main():
         if config["holds"]:
             hold(model, optimizer, step)
         peer.step()
+        if step == config["ends"]:
+            for weight in model.parameters():
+                weight.data.fill_(BEST)
+            peer.wait()
 
 
 if __name__ == "__main__":

@@ -28,13 +28,24 @@ def final_model(steps, plan):
     return model
 
 
-@pytest.mark.gate
-@pytest.mark.parametrize("plan", [{}, {"plan": {"overlap": 4}}], ids=["whole", "overlap"])
-def test_the_joint_model_has_the_zeros_bounds_and_frozen_layers_of_the_scripts(monkeypatch, plan):
+@pytest.fixture
+def damped(monkeypatch):
     def always_damped(damping, *_, **__):
         return torch.full_like(damping, 0.3), torch.full_like(damping, 0.8)
 
     monkeypatch.setattr(scaffold, "next_damping_and_beta", always_damped)
+
+
+@pytest.mark.usefixtures("damped")
+def test_weights_that_scripts_load_at_their_end_arrive_whole():
+    outcome = simulate({"lr": 0.01, "steps": 50, "ends": 35}, owners=2)
+    assert (outcome.models == damped_script.BEST).all()
+
+
+@pytest.mark.gate
+@pytest.mark.usefixtures("damped")
+@pytest.mark.parametrize("plan", [{}, {"plan": {"overlap": 4}}], ids=["whole", "overlap"])
+def test_the_joint_model_has_the_zeros_bounds_and_frozen_layers_of_the_scripts(plan):
     earlier, later = (final_model(steps, plan) for steps in (120, 160))
     for model in earlier, later:
         assert not model[0].weight.flatten()[: damped_script.PRUNED].any()
