@@ -19,6 +19,7 @@ import { listed } from "./words.js";
  * @property {string} state
  * @property {string} next_step
  * @property {boolean} needs_owner
+ * @property {string} fingerprint
  *
  * @typedef {object} Directory A HomeDirectory of the API.
  * @property {string} directory

@@ -12,7 +12,10 @@ class Stored:
         self.folder = folder
 
     def table(self, name):
-        return ["name", "value", "note"], [("=1+1", -2.5, "@x"), ("a=b", None, "-1")]
+        return ["run", "value", "revision"], [("=1+1", -2.5, "@x"), ("a=b", None, "-1")]
+
+    def runs(self):
+        return []
 
 
 def test_text_stays_text_in_a_spreadsheet_and_numbers_stay_numbers(tmp_path):
@@ -21,5 +24,5 @@ def test_text_stays_text_in_a_spreadsheet_and_numbers_stay_numbers(tmp_path):
     with paths[0].open(newline="") as file:
         head, first, second = csv.reader(file)
     assert (head, first, second) == (
-        ["name", "value", "note"], ["'=1+1", "-2.5", "'@x"], ["a=b", "", "'-1"],
+        ["run", "value", "revision"], ["'=1+1", "-2.5", "'@x"], ["a=b", "", "'-1"],
     )  # fmt: skip
