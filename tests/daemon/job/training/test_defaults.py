@@ -51,7 +51,7 @@ async def test_the_leaders_script_decides_and_its_partners_learn_why(peers):
         assert await algorithm_at(ann) == ("scaffold", "samples")
         await submit_copy(ann, uncorrected="no optimizer\x1b", has_samples=True)
         await until_all_have_the_job(ann, bob)
-        assert await algorithm_at(bob) == ("dpsgd", "equal")
+        assert await algorithm_at(bob) == ("dpsgd", "samples")
         assert (await shown(bob))["fallback"] == (
             "this job uses dpsgd, not scaffold: the leader's script cannot correct its gradients"
             " (no optimizer\\x1b)"
