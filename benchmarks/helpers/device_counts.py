@@ -63,7 +63,7 @@ class Counting(TorchDispatchMode):
         on_cpu = [leaf.is_cpu for leaf in tree_leaves([args, result]) if isinstance(leaf, Tensor)]
         if all(on_cpu) or func.is_view or name in ALLOCATIONS:
             return result
-        count = len(args[0]) if name.startswith("_foreach") and not _is_fast(args) else 1
+        count = len(args[0]) if name.startswith("_foreach") and not _is_fast(name, args) else 1
         if name in READS or (name in COPIES and any(on_cpu)):
             self.copies[name] += count
         else:
@@ -81,10 +81,14 @@ def _moved_bytes(name: str, arguments: Any, result: Any) -> int:
     return sum(leaf.nbytes for leaf in tree_leaves([read, written]) if isinstance(leaf, Tensor))
 
 
-def _is_fast(arguments: Any) -> bool:
+def _is_fast(name: str, arguments: Any) -> bool:
     """Check the conditions of `can_use_fast_route` in ATen's ForeachUtils.h."""
     lists = [each for each in arguments if isinstance(each, list) and isinstance(each[0], Tensor)]
-    kinds = {(tensor.device, tensor.dtype) for tensors in lists for tensor in tensors}
+    kinds: set[Any] = {(tensor.device, tensor.dtype) for tensors in lists for tensor in tensors}
+    if name == "_foreach_copy_":  # it converts from one dtype to another
+        dtypes = [{tensor.dtype for tensor in tensors} for tensors in lists]
+        if all(len(of_list) == 1 for of_list in dtypes):
+            kinds = {(device, None) for device, _ in kinds}
     return len(kinds) == 1 and all(
         _is_dense(column[0]) and len(set(map(_axes, column))) == 1
         for column in zip(*lists, strict=True)

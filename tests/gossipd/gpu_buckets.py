@@ -6,7 +6,7 @@ from torch import nn
 
 from benchmarks.helpers.device_counts import Counting, count_round
 from gossipd.script.correction.correctable import script_bytes
-from gossipd.script.correction.gradients import ALONE_VALUES, GradientCorrection
+from gossipd.script.correction.gradients import LARGE_VALUES, GradientCorrection
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.model.tensors import Tensors, dimension
 from gossipd.script.processes.ranks import Ranks
@@ -50,7 +50,7 @@ def ones_for(sizes):
 @pytest.mark.usefixtures("gpu")
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 def test_a_step_moves_at_most_32_bytes_for_each_weight(dtype):
-    sizes = [4 * ALONE_VALUES, 1000] * 2
+    sizes = [4 * LARGE_VALUES, 1000] * 2
     optimizer, hook = corrected(sizes, dtype)
     hook.begin_turn(ones_for(sizes))
     optimizer.step()
@@ -59,7 +59,7 @@ def test_a_step_moves_at_most_32_bytes_for_each_weight(dtype):
     assert 15 < counting.moved_bytes / sum(sizes) <= 32
 
 
-@pytest.mark.parametrize("sizes", [[2 * ALONE_VALUES] * 40, [1000] * 200, [12_000_000, 10]])
+@pytest.mark.parametrize("sizes", [[2 * LARGE_VALUES] * 40, [1000] * 200, [12_000_000, 10]])
 @pytest.mark.parametrize("has_scaler", [False, True])
 def test_the_correction_takes_no_more_memory_than_was_checked(gpu, sizes, has_scaler):
     optimizer, hook = corrected(sizes)
@@ -89,7 +89,7 @@ def round_on(device, *, moves_first):
     tensors.replace(start.numpy().data, buffers=True)
     hook.begin_turn(both.repeat(2).bfloat16().view(torch.uint8).numpy().data)
     model.to(device)
-    for used in (weights[:-3], weights[:-1]):
+    for used in (weights[:-3], weights[:-1], weights, weights):
         for weight in used:
             weight.grad = torch.randn(weight.shape).relu().to(weight)
         optimizer.step()
@@ -101,7 +101,9 @@ def round_on(device, *, moves_first):
 
 @pytest.mark.usefixtures("gpu")
 @pytest.mark.parametrize("moves_first", [True, False])
-def test_a_round_gives_the_results_of_the_cpu(moves_first):
+@pytest.mark.parametrize("large_values", [1, 10, LARGE_VALUES])
+def test_a_round_gives_the_results_of_the_cpu(monkeypatch, moves_first, large_values):
+    monkeypatch.setattr("gossipd.script.correction.gradients.LARGE_VALUES", large_values)
     torch.testing.assert_close(
         *(round_on(device, moves_first=moves_first) for device in (NAME, "cpu"))
     )

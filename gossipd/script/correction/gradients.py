@@ -32,6 +32,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Protocol
 
 from gossipd.script.correction.correctable import searches_line
@@ -55,9 +56,9 @@ from gossipd.script.transport.segments import Segments
 if TYPE_CHECKING:
     from torch import Tensor
 
-# A tensor with so many values is corrected by kernels of its own. A GPU needs about as long to copy
-# it into a bucket and back as to start them.
-ALONE_VALUES = 1 << 17
+# On a device, a gradient with so many values is not copied into a bucket and back, which would add
+# more than half to the memory traffic of its correction. It needs a kernel of its own instead.
+LARGE_VALUES = 1 << 17
 SPARSE = (
     "scaffold gives weights with sparse gradients neither correction nor momentum, so they learn as"
     " with FedAvg, where a row that few owners use moves slowly. Raise their learning rate, or keep"
@@ -83,6 +84,7 @@ class _Bundle:
     bucket: Bucket
     slots: list[_Slot]
     total: Tensor  # float32; the slots' sums are views of it
+    has_large_tensors: bool = False  # see LARGE_VALUES
     # True if `total` counts as zero, but still has old values. The next step zeroes it, which saves
     # a pass over the memory.
     is_stale: bool = False
@@ -255,6 +257,13 @@ class GradientCorrection:
         slot_gradients = [gradients.get(slot) for slot in bundle.slots]
         if not (present := [part for part in slot_gradients if part is not None]):
             return
+        is_plain_step = getattr(optimizer, "found_inf", None) is None and all(
+            type(part) is torch.Tensor and slot.lookahead is None
+            for slot, part in zip(bundle.slots, slot_gradients, strict=True)
+        )
+        if bundle.has_large_tensors and is_plain_step:
+            self._correct_without_copy(bundle, present, sign)
+            return
         fits_workspace = dtype == bundle.bucket.dtype and all(
             type(part) is torch.Tensor for part in slot_gradients
         )
@@ -271,6 +280,21 @@ class GradientCorrection:
             self._correct_flat(bundle, optimizer, flat, slot_gradients, sign)
             if bundle.correction is not None:
                 bundle.bucket.scatter(flat, slot_gradients)
+
+    def _correct_without_copy(self, bundle: _Bundle, gradients: list[Tensor], sign: int) -> None:
+        """Like `_correct_flat`, for a gradient of each slot, without GradScaler and lookahead."""
+        import torch
+
+        bucket = bundle.bucket
+        if bundle.is_stale:
+            bundle.total.zero_()
+            bundle.is_stale = False
+        torch._foreach_add_(bucket.views(bundle.total), gradients, alpha=sign)
+        if bundle.correction is not None:
+            are_nonzero = bucket.views(torch.empty_like(bundle.total, dtype=torch.bool))
+            torch._foreach_copy_(are_nonzero, gradients)
+            corrections = bucket.views(bundle.correction)
+            torch._foreach_addcmul_(gradients, corrections, are_nonzero, value=sign)
 
     def _correct_flat(
         self, bundle: _Bundle, optimizer: Any, flat: Tensor, parts: list[Tensor | None], sign: int
@@ -375,18 +399,21 @@ class GradientCorrection:
         self._bundles = []
         # All buckets of one dtype share a workspace, because they are corrected in order.
         workspaces: dict[Any, Tensor] = {}
-        pairs = ((local_shard(slot.weight), slot) for slot in self._slots.values())
-        # A batch has tensors of one device and dtype. Only small tensors share one: gathering and
-        # scattering a gradient would add more than half to the memory traffic of its correction.
-        for parts, slots in batches(
-            pairs, DEVICE_PIECE_VALUES, max_on_host=PIECE_VALUES, alone_values=ALONE_VALUES
+        pairs = [(local_shard(slot.weight), slot) for slot in self._slots.values()]
+        large = [(part, slot) for part, slot in pairs if _is_large(part)]
+        others = [(part, slot) for part, slot in pairs if not _is_large(part)]
+        # A batch has tensors of one device and dtype. On the CPU, small tensors share a batch of at
+        # most PIECE_VALUES values, and a larger tensor is alone.
+        for parts, slots in chain(
+            batches(large, DEVICE_PIECE_VALUES),
+            batches(others, DEVICE_PIECE_VALUES, max_on_host=PIECE_VALUES),
         ):
             bucket = Bucket(parts)
             # In place, the slots' sums are adjacent in the shared memory, so this returns a view.
             total = bucket.gather([slot.total for slot in slots], torch.float32)
             for slot, view in zip(slots, bucket.views(total), strict=True):
                 slot.total = view
-            bundle = _Bundle(bucket, slots, total)
+            bundle = _Bundle(bucket, slots, total, has_large_tensors=_is_large(parts[0]))
             if total.is_cpu and len(slots) > 1:
                 if bucket.dtype not in workspaces:
                     workspaces[bucket.dtype] = total.new_empty(PIECE_VALUES, dtype=bucket.dtype)
@@ -507,6 +534,10 @@ class GradientCorrection:
 
     def _is_distributed(self, weights: Sequence[Tensor]) -> bool:
         return any(is_distributed(weight, self._ranks) for weight in weights)
+
+
+def _is_large(tensor: Tensor) -> bool:
+    return not tensor.is_cpu and tensor.numel() >= LARGE_VALUES
 
 
 def _is_nonzero(values: Tensor) -> Tensor:

@@ -129,26 +129,21 @@ class Bucket:
 
 
 def batches(
-    pairs: Iterable[tuple[Tensor, T]],
-    max_values: float = MAX_VALUES,
-    *,
-    max_on_host: float = 0,
-    alone_values: float = math.inf,
+    pairs: Iterable[tuple[Tensor, T]], max_values: float = MAX_VALUES, *, max_on_host: float = 0
 ) -> Iterator[tuple[list[Tensor], list[T]]]:
     """Yield batches of tensors of the same device and dtype, which can share a bucket.
 
     Each tensor comes with a *companion*: any value that the caller wants back with it. A batch has
     at most `max_values` values on a device, and `max_on_host` on the CPU. A larger tensor is a
-    batch by itself, and so is every CPU tensor with the default of 0, and every tensor with at
-    least `alone_values`. `pairs` is read lazily, so a generator need not hold all its tensors at
-    once.
+    batch by itself, and so is every CPU tensor with the default of 0. `pairs` is read lazily, so a
+    generator need not hold all its tensors at once.
     """
     # By device and dtype: the batch that is being filled, and its number of values.
     open_batches: dict[Any, tuple[list[Tensor], list[T]]] = {}
     sizes = Counter[Any]()
     for tensor, companion in pairs:
         limit = max_on_host if tensor.is_cpu else max_values
-        if not limit or is_wrapper(tensor) or tensor.numel() >= alone_values:
+        if not limit or is_wrapper(tensor):
             yield [tensor], [companion]
             continue
         kind = (tensor.device, tensor.dtype)
