@@ -29,11 +29,11 @@ CAREFUL = dataclasses.replace(
     privacy=Privacy(mechanism="records", epsilon=1.0, settle=1),
     training=dataclasses.replace(PLAIN.training, rounds=6),
 )
-# What differs between two runs of one job: times, traffic, files, the order of events, and
-# the measurements that a peer makes as often as its CPU time allows.
+# What differs between two runs of one job: times, traffic, files, the order of events, the id of
+# an added job, and the measurements that a peer makes as often as its CPU time allows.
 VOLATILE = re.compile(
     r"(.*_)?(s|at|pid|bytes|dir|socket)|bytes_.*|seconds|traffic|connections|listen|addresses|seq"
-    "|hour|influence|data_digest|steps_share"
+    "|hour|influence|data_digest|steps_share|job_id"
 )
 # And, with secret noise, everything that is computed from a model.
 NOISY = re.compile(
