@@ -50,7 +50,8 @@ def test_code_runs_after_its_owner_has_read_it(network):
     assert "brings code" in bob.call("job.show")["unapproved"]  # --approve is not for code
     refused = ctl(bob, "job", "approve", "--yes")
     assert refused.returncode != 0
-    assert "gossipctl job approve --code" in refused.stderr
+    assert "gossipctl job code" in refused.stderr
+    assert "--code" not in refused.stderr  # it has not shown the settings, so it confirms nothing
     assert ctl(bob, "job", "code").stdout == code
     with pytest.raises(ControlError, match="job code"):
         bob.call("job.approve", run=bob.call("job.show")["run"], code="0" * 64)
