@@ -1,7 +1,7 @@
 """Exports a final model that has no checkpoint, before `gossipd run` stops its daemon.
 
 After a full disk, only the daemon's memory has that model. The launcher does not wait for the user,
-because nobody may watch a batch job. It tries the working directory, and then the temporary one.
+because a batch job runs unattended. It tries the working directory, and then the temporary one.
 """
 
 from __future__ import annotations
