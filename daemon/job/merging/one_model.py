@@ -56,11 +56,14 @@ class OneModel:
         """Tell the others that the learner's model is final. Raises LearnerFailed, LearnerDied."""
         hashed, _ = await self._learner.call(HashModel(), ModelHashed)
         tally = self._local.contribution.tally
+        repeats = self.repeats
+        if repeats and tally is not None and tally.last_round > self._local.progress.position.round:
+            repeats -= 1  # the tally has counted the first try of the repeated round
         # The rounds are this peer's vote for its model. An imported model (`is_replaced`) has none.
-        rounds = 0 if tally is None or tally.is_replaced else tally.rounds + self.repeats
+        rounds = 0 if tally is None or tally.is_replaced else tally.rounds + repeats
         unmixed_rounds = 0  # how many rounds mixed with no other peer
         if tally is not None and rounds:
-            unmixed_rounds = tally.unmixed_rounds + self.repeats
+            unmixed_rounds = tally.unmixed_rounds + repeats
             # This run may continue earlier runs. If it goes on with their round numbers
             # (`position.earlier` is 0), their rounds are its own, so add their unmixed ones.
             if not self._local.progress.position.earlier:

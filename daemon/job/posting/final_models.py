@@ -23,6 +23,7 @@ from dataclasses import dataclass, field, replace
 from daemon.job.life import State
 from daemon.job.posting.notices import Notices
 from daemon.job.provenance.statements import Statement
+from daemon.job.state.attendance import Rounds
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import MERGING, FinalHashes
 from daemon.job.state.topics import FINAL, STATEMENT, UNMIXED
@@ -39,21 +40,6 @@ class FinalModel(FinalHashes):
     """A member's final model, and when it has posted it."""
 
     at: int  # Unix time
-
-
-@dataclass(frozen=True, slots=True)
-class Rounds:
-    """How much a member has trained in a run.
-
-    - `trained`: the number of rounds in which it took steps. This is a lower bound until
-      `has_ended` is true.
-    - `alone`: in how many of these rounds no partner used its update; None if that is not known.
-    - `has_ended`: false while the member's last statement is not final.
-    """
-
-    trained: int
-    alone: int | None
-    has_ended: bool
 
 
 @dataclass(slots=True)
@@ -248,12 +234,16 @@ class FinalModels:
         counts = dict.fromkeys(local.trainers.live_others(), 0)
         counts |= {peer: statement.rounds for peer, statement in statements.items()}
         counts |= {peer: model.rounds for peer, model in self.posted().items()}
+        unmixed = self._notices.read(UNMIXED, local.progress.run)
         for peer, earlier in self._continued_rounds(statements.values()).items():
-            counts[peer] = min(completed_rounds, counts.get(peer, 0) + earlier)
+            # Rounds that were repeated alone come on top of the completed ones.
+            max_rounds = min(
+                local.progress.position.rounds, completed_rounds + unmixed.get(peer, 0)
+            )
+            counts[peer] = min(max(completed_rounds, max_rounds), counts.get(peer, 0) + earlier)
         # A member without any statement has not trained, and so counts as ended.
         unconfirmed = {peer for peer, statement in statements.items() if not statement.is_final}
         unconfirmed -= self.posted().keys()
-        unmixed = self._notices.read(UNMIXED, local.progress.run)
         by_member = {}
         for peer, count in counts.items():
             has_ended = peer not in unconfirmed
@@ -269,7 +259,8 @@ class FinalModels:
         known.
         """
         local = self._local
-        rounds = local.progress.position.round
+        outcome = local.run_table.outcome_of(local.progress.run)
+        rounds = local.progress.position.round if outcome is None else outcome.trained_rounds
         counts = self.rounds_by_member()
         if len(counts) < 2:
             return ""

@@ -7,12 +7,11 @@ unless they are revoked or blocked, have withdrawn, or were dropped from the mem
 Rules kept here:
 - an owner is *missing* if it took part in less than MIN_FRACTION of the most active owner's rounds.
   So a single lost exchange of models does not mark a run as incomplete;
-- rounds in which a network split has cut the owner's group off from the others do not count. To
-  find them, each owner posts with whom it has mixed in which rounds (the topic PARTNERS);
-- an owner that has ended sends a *report*: how many rounds it has trained, and how many of them
-  *alone*, where no partner used its update. If the job has the same partners in every round, the
-  report is *exact*, and the owner's rounds are the difference. Otherwise, and for an owner that is
-  gone, this peer estimates them from the rounds in which it has seen the owner train;
+- each owner logs whom it has mixed in which rounds, and posts that at its end (the topic PARTNERS).
+  These logs give every owner's rounds (`daemon.job.state.attendance`);
+- rounds in which a network split has cut the owner's group off from the others do not count;
+- a peer without partners repeats its round. If the run ends like that, the repeats are rounds of
+  the run, in which no other owner took part;
 - the owners are fixed at the run's end. What they tell later still completes their entries, until
   the next run begins. But a missing owner stays missing, because it may have trained another model
   meanwhile;
@@ -22,18 +21,21 @@ Rules kept here:
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Collection, Set
+from collections.abc import Set
 from dataclasses import dataclass
 
 import msgspec
 import trio
 
-from daemon.job.posting.final_models import FinalModels, Rounds
+from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.notices import Notices
 from daemon.job.scripts.scores import SharedScores
 from daemon.job.state import mixed_rounds
+from daemon.job.state.attendance import Rounds, mixed_partners, rounds_taken_part
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.mixed_rounds import MixedRounds
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.run_table import Owner, is_in_table, last_owners
 from daemon.job.state.topics import (
@@ -72,6 +74,14 @@ class _Absence:
     round: int  # 0 if it was not seen training before
 
 
+@dataclass(slots=True)
+class _Repeats:
+    """How often this peer was seen to repeat its current round alone."""
+
+    all: int = 0
+    idle: int = 0  # those without steps
+
+
 class RunOwners:
     """Tracks the owners of one run. It does nothing for a job whose runs are not in the table of
     runs (`run_table`).
@@ -95,15 +105,17 @@ class RunOwners:
         self._absent_rounds = Counter[str]()
         # The members that had a reason for not training at the last check.
         self._absent: Set[str] = set()
-        # By member: in how many rounds this peer has seen it train.
-        self._seen_rounds = Counter[str]()
+        self._seen: set[str] = set()  # the members that this peer has seen train
         # The members that trained in the last round that this object has seen.
         self.training: set[str] = set()
         self._last_round = 0  # the number of that round
+        self._repeats = _Repeats()
+        self._added_rounds = 0  # the repeats that count as rounds of the finished run
 
-    def see_round(self, result: RoundResult, neighbours: Collection[str]) -> bool:
-        """Note which members have trained a round. Returns whether all owners have. `neighbours`
-        are the linked members that train with this peer."""
+    def see_round(self, result: RoundResult, *, is_alone: bool) -> bool:
+        """Note which members have trained a round. Returns whether all owners have. `is_alone` is
+        true if this peer has mixed with no other for unusually long.
+        """
         if not is_in_table(self._job):
             return False
         local = self._local
@@ -120,25 +132,54 @@ class RunOwners:
         # a slow peer in an async job skips rounds. The first call counts the rounds of its own
         # result.
         previous_round = self._last_round or result.round - result.span
-        for peer in training:
-            self._seen_rounds[peer] += max(0, result.round - previous_round)
         for peer in self._absent - training:
             self._absent_rounds[peer] += max(0, result.round - previous_round)
-        self._note_partners(result, neighbours)
+        self._log_partners(result, is_alone=is_alone)
+        if result.round <= local.progress.position.round:
+            self._repeats = _Repeats()
+        else:
+            self._repeats.all += 1
+            if local.progress.ending.has_script_ended:
+                self._repeats.idle += 1
+        self._seen |= training
         self.training = training
         self._last_round = result.round
         return self._owners() <= training
 
-    def _note_partners(self, result: RoundResult, neighbours: Collection[str]) -> None:
-        """Enter with whom this peer was in contact in a round, to detect a split later."""
-        # Where partners alternate, or exchange in the background, one round's messages say little
-        # about a split. There, all `neighbours` count in every round.
-        mixed = [*(result.weights or ()), *result.slow_peers]
-        partners = mixed if has_steady_partners(self._job) else neighbours
+    def _log_partners(self, result: RoundResult, *, is_alone: bool) -> None:
+        """Enter a round's partners into the log. A round that this peer sits out has none."""
+        if (tally := self._local.contribution.tally) is None:
+            return
+        partners = mixed_partners(result, self._job).union(result.exchanged or ())
+        do_exchanges_fail = is_alone and result.neighbours
+        if not do_exchanges_fail:
+            partners |= self._between_exchanges(result)
+        names = () if result.sits_out else set(map(short, partners))
+        # A repeat has the number of the round before it, so enter it as a further round.
+        is_repeat = result.round > self._local.progress.position.round
+        last = result.round + (self._repeats.all if is_repeat else 0)
+        mixed_rounds.add(tally.mixed_rounds, names, first=last - result.span + 1, last=last)
+
+    def _between_exchanges(self, result: RoundResult) -> set[str]:
+        """Return the partners that need no exchange in this round, because the job lets a later
+        one carry its steps.
+        """
+        if has_steady_partners(self._job):
+            is_in_background = self._job.exchanges_over_rounds and result.plan is None
+            return set(result.slow_peers) if is_in_background else set()
+        view = self._local.view
+        own_state = self._local.train_state()
+        linked = self._local.overlay.links
+        training = view.partners(own_state, linked, lead=math.inf)
+        merging = [peer for peer in linked if view.merging(peer) is not None]
+        return {*training, *merging, *view.finished(own_state, linked)}
+
+    def _logs(self) -> dict[str, MixedRounds]:
+        """Return the members' logs, by the beginning of their ids."""
+        logs = {short(peer): log for peer, log in self._notices.read(PARTNERS, self._run).items()}
         if (tally := self._local.contribution.tally) is not None:
-            first = result.round - result.span + 1
-            names = set(map(short, partners))
-            mixed_rounds.add(tally.mixed_rounds, names, first=first, last=result.round)
+            logs[short(self._me)] = tally.mixed_rounds  # it may be too large for a notice
+        return logs
 
     def post(self) -> str:
         """Send the others this peer's scores of the finished run, and the fraction of its time in
@@ -150,12 +191,12 @@ class RunOwners:
             return ""
         why_withheld = self._scores.post(self._job)
         tally = self._local.contribution.tally
-        if tally is not None and 0 < len(tally.mixed_rounds) <= mixed_rounds.MAX_PARTNERS:
+        if tally is not None and len(tally.mixed_rounds) <= mixed_rounds.MAX_PARTNERS:
             self._notices.publish(PARTNERS, tally.mixed_rounds, run=self._run, at_once=True)
         steps_fraction = self._local.progress.time_use.whole.share
         # The fraction is unknown if no round has run since this daemon started. Then do not
         # overwrite an earlier notice. But always send one, because the others wait for it
-        # (`_awaits_last_notices`).
+        # (`_about_to_post`).
         if (
             steps_fraction is not None
             or self._notices.read(STEPS_SHARE, self._run).get(self._me) is None
@@ -163,12 +204,17 @@ class RunOwners:
             self._notices.publish(STEPS_SHARE, steps_fraction or 0.0, run=self._run, at_once=True)
         return why_withheld
 
-    async def enter(self) -> None:
-        """Store the owners of the finished run, after a short wait for their last notices."""
+    async def enter(self, repeats: int) -> None:
+        """Store the owners of the finished run, after a short wait for their last notices.
+        `repeats` says how often this peer has repeated its last round alone.
+        """
         if not is_in_table(self._job):
             return
+        repeats -= self._repeats.idle
+        # In a healthy run, a peer may take one more round before it learns of an early end.
+        self._added_rounds = repeats if repeats > 1 else 0
         with trio.move_on_after(LAST_NOTICES_S):
-            while self._awaits_last_notices():
+            while self._about_to_post() or (self._gone() and self._still_ending()):
                 await self._local.news()
         self._note_expected()
         self._update(self._owners())
@@ -187,6 +233,7 @@ class RunOwners:
                     self._note_reasons()
             topics = (STATEMENT, UNMIXED, PARTNERS, SCORES, STEPS_SHARE)
             versions = [self._notices.version(topic.name) for topic in topics]
+            versions.append(local.overlay.members.version)  # an awaited member may have died
             if local.progress.state.is_finished and versions != seen_versions:
                 seen_versions = versions
                 self._update(peers=set())
@@ -223,14 +270,23 @@ class RunOwners:
         }
         return {peer for peer in members if not local.ignores(peer)} | self.trained() | {self._me}
 
-    def _awaits_last_notices(self) -> bool:
-        """Whether a member has its final model, but has not called `post` yet."""
+    def _still_ending(self) -> set[str]:
+        """Return the other members that still train or merge."""
+        return self._final_models.training() | self._final_models.merging()
+
+    def _gone(self) -> set[str]:
+        """Return the members that have trained, and will not report their rounds themselves."""
+        reporting = self._final_models.posted().keys() | self._still_ending()
+        return self.trained() - reporting - {self._me}
+
+    def _about_to_post(self) -> set[str]:
+        """Return the members that have their final models, but have not called `post` yet."""
         local = self._local
         # A member sends UNMIXED with its final model, and STEPS_SHARE in `post`. Older releases
         # send neither.
         ending = self._notices.read(UNMIXED, self._run).keys() & local.trainers.live_others()
         have_posted = self._notices.read(STEPS_SHARE, self._run).keys()
-        return bool(ending - have_posted - local.members.left_out)
+        return ending - have_posted - local.members.left_out
 
     def _note_reasons(self) -> None:
         """Remember the reason of each member that has newly stopped training. Later reasons during
@@ -238,7 +294,7 @@ class RunOwners:
         """
         current = self._current_reasons()
         for peer in current.keys() - self._absent:
-            round = self._last_round if self._seen_rounds[peer] else 0
+            round = self._last_round if peer in self._seen else 0
             self._absences[peer] = _Absence(current[peer], round)
             self._absent_rounds[peer] = 0
         self._absent = current.keys()
@@ -262,7 +318,8 @@ class RunOwners:
         new = [Owner(peer=peer, name=self._name_of(peer)) for peer in peers]
         # `replace` without changes makes a copy.
         owners = [msgspec.structs.replace(owner) for owner in outcome.owners] or new
-        self._count_and_mark_missing(owners, outcome.round)
+        with_repeats = min(outcome.round + self._added_rounds, self._job.training.rounds)
+        self._count_and_mark_missing(owners, max(outcome.trained_rounds, with_repeats))
         scores = self._notices.read(SCORES, self._run)
         steps_fractions = self._notices.read(STEPS_SHARE, self._run)
         for owner in owners:
@@ -281,29 +338,32 @@ class RunOwners:
 
     def _count_and_mark_missing(self, owners: list[Owner], last_round: int) -> None:
         """Set each owner's `rounds`. If they are too few, set its `missing` to the reason."""
-        # An exact report replaces the stored number; an estimate can only raise it.
         reports = self._final_models.rounds_by_member()
+        logs = self._logs()
+        is_steady = has_steady_partners(self._job)
         unmarked = [owner for owner in owners if not owner.missing]
         for owner in unmarked:
             report = reports.get(owner.peer, Rounds(trained=0, alone=None, has_ended=False))
-            rounds = min(last_round, self._rounds_of(owner.peer, report, last_round))
-            is_exact = self._is_report_exact(report)
-            owner.rounds = rounds if is_exact else max(owner.rounds, rounds)
+            active = last_round - self._absent_rounds[owner.peer]
+            rounds = rounds_taken_part(
+                short(owner.peer), report, logs, is_steady=is_steady, active=active
+            )
+            if report.alone is None:  # an older release may have stored a count without a log
+                rounds = max(rounds, owner.rounds)
+            owner.rounds = min(last_round, rounds)
         known_rounds = [
             *(owner.rounds for owner in owners),
             *(report.trained for report in reports.values()),
         ]
         most_rounds = min(last_round, max(known_rounds))
         needed_rounds = MIN_FRACTION * most_rounds
-        # This peer's own count still includes the rounds that it has trained alone. If two other
-        # owners have enough rounds, they have gone on without this peer, and subtract those rounds
-        # from its count. Do the same here, so that all peers judge the run alike.
+        # Unless the run has gone on with another owner, the model is this peer's own. It then holds
+        # all of this peer's steps, even those that no partner has got.
         others = [owner for owner in unmarked if owner.peer != self._me]
-        if sum(owner.rounds >= needed_rounds for owner in others) > 1:
+        if self._me in reports and not any(owner.rounds >= needed_rounds for owner in others):
             for owner in unmarked:
-                own_report = reports.get(self._me) if owner.peer == self._me else None
-                if own_report and self._is_report_exact(own_report):
-                    owner.rounds = min(owner.rounds, own_report.trained - (own_report.alone or 0))
+                if owner.peer == self._me:
+                    owner.rounds = min(last_round, reports[self._me].trained)
         self._mark_missing(unmarked, reports, last_round, most_rounds, needed_rounds)
 
     def _mark_missing(
@@ -318,11 +378,12 @@ class RunOwners:
 
         `most_rounds` are the rounds of the most active owner.
         """
-        ending = self._final_models.training() | self._final_models.merging()
-        partners = self._notices.read(PARTNERS, self._run)
-        split_off = mixed_rounds.rounds_split_off(
-            {short(peer): mixed for peer, mixed in partners.items()}
-        )
+        # These members have not reported all their rounds yet. Their logs may also name an owner
+        # that is gone.
+        pending = self._still_ending() | self._about_to_post()
+        if pending:
+            pending |= self._gone()
+        split_off = mixed_rounds.rounds_split_off(self._logs())
         for owner in unmarked:
             split_rounds = min(owner.rounds, split_off[short(owner.peer)])
             if split_rounds and owner.rounds - split_rounds < needed_rounds:
@@ -334,9 +395,7 @@ class RunOwners:
                     owner.is_pending = False
                     continue
             has_too_few_rounds = owner.rounds < needed_rounds
-            # An owner that is still training or merging has not reported all its rounds yet, so it
-            # is not judged now.
-            owner.is_pending = has_too_few_rounds and owner.peer in ending
+            owner.is_pending = has_too_few_rounds and owner.peer in pending
             if has_too_few_rounds and not owner.is_pending:
                 # It was alone if it has trained enough and was never seen absent, and its rounds
                 # alone explain at least half of the rounds that it lacks.
@@ -345,27 +404,11 @@ class RunOwners:
                 was_alone &= not self._absent_rounds[owner.peer]
                 owner.missing = WAS_ALONE if was_alone else self._why_missing(owner, last_round)
 
-    def _is_report_exact(self, report: Rounds) -> bool:
-        return has_steady_partners(self._job) and report.alone is not None
-
-    def _rounds_of(self, peer: str, report: Rounds, last_round: int) -> int:
-        """Return the number of rounds in which a member took part.
-
-        For this peer, all its rounds with steps count: they are in its own model, even if no
-        partner has got them.
-        """
-        if self._is_report_exact(report):
-            return report.trained if peer == self._me else report.trained - (report.alone or 0)
-        # A member that trained in the last round that this peer has seen is assumed to have trained
-        # the remaining rounds too.
-        unseen = max(0, last_round - self._last_round) if peer in self.training else 0
-        return max(report.trained, self._seen_rounds[peer] + unseen)
-
     def _why_missing(self, owner: Owner, last_round: int) -> str:
         peer = owner.peer
         table = self._local.overlay.members
         absence = self._absences.get(peer)
-        if absence is not None and not absence.round and self._seen_rounds[peer]:
+        if absence is not None and not absence.round and peer in self._seen:
             absence = None  # its script had only not begun yet
         # The last absence began too late to explain half of the rounds that the owner lacks. So
         # most of them were lost earlier.

@@ -8,7 +8,8 @@ release has trained the model (OLDER), it was IMPORTED, or it has too MANY sites
 Rules kept here:
 - a round counts once, even if it is repeated without partners or after a crash;
 - a round is *unmixed* until this peer has exchanged models with a partner. An exchange goes both
-  ways, so a partner's message is taken as the sign that this peer's message was used too;
+  ways, so a partner's message is taken as the sign that this peer's message was used too, unless
+  the exchange says that it was not;
 - when another model replaces this peer's model, the steps and inherited parts that no other member
   has received are forgotten;
 - the numbers of training records come from the last round with steps, so data that change after the
@@ -157,10 +158,13 @@ class Contribution:
             self.run = run
             self.tally = read_tally(self._store, run)
 
-    def on_loaded(self, *, is_trained: bool, continues: str, held_out: int, digest: str) -> None:
+    def on_loaded(
+        self, *, is_trained: bool, round: int, continues: str, held_out: int, digest: str
+    ) -> None:
         """Start or update the tally after a learner has loaded its model and data.
 
         - `is_trained`: whether the model has been trained, in this run or in an earlier run.
+        - `round`: the rounds of this run that the model has completed.
         - `continues`: the earlier run whose model was loaded, or ''.
         - `held_out`: the number of held-out records.
         - `digest`: the `data_digest` of the loaded data.
@@ -172,6 +176,8 @@ class Contribution:
         self.tally.loaded_digest = digest
         if continues:
             self._inherit(self.tally, continues)
+            if not round:  # this run counts its rounds from 1 again
+                self.tally.mixed_rounds = {}
 
     def _inherit(self, tally: Tally, continues: str) -> None:
         """Enter the parts of the earlier run `continues` into the tally."""
@@ -187,7 +193,6 @@ class Contribution:
         if earlier is not None:
             unmixed_rounds = earlier.unmixed_rounds + earlier.earlier_unmixed_rounds
             tally.earlier_unmixed_rounds = unmixed_rounds
-            # These are dropped later if this run counts its rounds from 1 again.
             tally.mixed_rounds = earlier.mixed_rounds
         new_gaps = []
         if earlier is None:
@@ -229,16 +234,17 @@ class Contribution:
             tally.unmixed_rounds += tally.open_rounds
             tally.last_round = number
 
-    def on_round(self, seconds: float, *, has_mixed: bool) -> None:
+    def on_round(self, seconds: float, *, has_mixed: bool, sits_out: bool = False) -> None:
         """Count the duration of a round, or of the merge. `has_mixed` is true if a
-        partner's model was averaged in.
+        partner's model was averaged in, and `sits_out` if this peer's change was not counted.
         """
         if (tally := self.tally) is None:
             return
         if has_mixed:
+            self._on_received(tally)
+        if has_mixed and not sits_out:
             tally.unmixed_rounds -= tally.open_rounds
             tally.open_rounds = 0
-            self._on_received(tally)
         if tally.rounds and not tally.has_final_model:
             tally.seconds = tally.seconds + seconds
             tally.ended_at = time.time()

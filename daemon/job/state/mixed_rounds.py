@@ -18,6 +18,7 @@ import msgspec
 # links may then coincide, so links that fail that often can look like a split.
 MAX_RANGES = 24
 MAX_PARTNERS = 48  # a member with more partners posts no report
+MAX_KEPT_PARTNERS = 200  # overflow rule: further partners are not entered
 
 Ranges = Annotated[list[tuple[int, int]], msgspec.Meta(max_length=MAX_RANGES)]  # first, last
 MixedRounds = dict[str, Ranges]  # by the beginning of the partner's id
@@ -35,7 +36,7 @@ def add(mixed: MixedRounds, partners: Collection[str], *, first: int, last: int)
             if start < first:
                 ranges.append((start, first - 1))
     for partner in partners:
-        if partner not in mixed and len(mixed) > MAX_PARTNERS:
+        if partner not in mixed and len(mixed) >= MAX_KEPT_PARTNERS:
             continue
         ranges = mixed.setdefault(partner, [])
         ranges.append((first, last))

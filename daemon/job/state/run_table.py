@@ -106,6 +106,13 @@ class Outcome(msgspec.Struct, kw_only=True):
         return {name: value for name, value in self.metrics.items() if name in names}
 
     @property
+    def trained_rounds(self) -> int:
+        """The rounds that have trained the model. They exceed `round` if this peer has lost all
+        partners, and has repeated that round until the end.
+        """
+        return max([self.round, *(owner.rounds for owner in self.owners)])
+
+    @property
     def is_complete(self) -> bool | None:
         """Whether no owner was missing; None if that is not known."""
         if any(owner.missing for owner in self.owners):
@@ -118,7 +125,7 @@ class Outcome(msgspec.Struct, kw_only=True):
         """Say who was missing, and why; '' if no owner was."""
         missing = [owner for owner in self.owners if owner.missing]
         clauses = [
-            f"{owner.name} took part in {owner.rounds or 'none'} of {self.round} rounds"
+            f"{owner.name} took part in {owner.rounds or 'none'} of {self.trained_rounds} rounds"
             f" ({owner.missing})"
             for owner in missing[:MAX_NAMED]
         ]

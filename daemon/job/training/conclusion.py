@@ -135,7 +135,7 @@ class Conclusion:
         why_withheld = self._owners.post()
         if self._exchange.is_all_or_nothing or self._local.ends_with_merge(job):
             await self._one_model.until_confirmed()  # a short wait for the others' hashes
-        await self._owners.enter()  # stores who has trained the run
+        await self._owners.enter(self._one_model.repeats)  # stores who has trained the run
         self._last_complete.on_end()  # enters that saved model into the outcome, or deletes it
 
         end_text = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"

@@ -349,6 +349,7 @@ class Configuration:
             digest = await self._store.in_thread(data_digest, self._store, configured.fingerprint)
         self._local.contribution.on_loaded(
             is_trained=bool(configured.trained),
+            round=configured.round,
             continues=configured.continues if configured.trained else "",
             held_out=configured.test_samples,
             digest=digest,

@@ -305,7 +305,7 @@ class Loop:
         has_advanced = progress.position.round > round_before
         completed_round = progress.position.round if has_advanced else None
         await self._best.see(result)
-        are_all_training = self._owners.see_round(result, self._counter.partners())
+        are_all_training = self._owners.see_round(result, is_alone=self._monitors.is_alone)
         await self._last_complete.after_round(
             result.round, self._owners.training, are_all_training=are_all_training
         )
@@ -500,7 +500,9 @@ class Loop:
         self._last_result = round_results[-1]
         add_round(local.progress, result)
         has_mixed = bool(result.mixed or result.merged)
-        local.contribution.on_round(result.round_s or 0.0, has_mixed=has_mixed)
+        local.contribution.on_round(
+            result.round_s or 0.0, has_mixed=has_mixed, sits_out=result.sits_out
+        )
         # Share the round's metrics, except in two cases. With differential privacy, a loss would
         # reveal something about the records. With survival data, it rests only on the round's
         # events. Their number is unknown, so it may be below the threshold for small cells.
