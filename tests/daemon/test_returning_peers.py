@@ -108,7 +108,8 @@ async def test_a_job_that_a_peer_finished_alone_goes_on_when_the_others_return(p
 
 
 @pytest.mark.quick
-async def test_a_restart_costs_no_model(peers, long_job, monkeypatch):
+async def test_a_restarted_learner_takes_the_model_of_the_others(peers, long_job):
+    """Averaging with its outdated checkpoint would undo a third of their rounds."""
     async with peers() as start:
         three = await start_all(start, 3, training(long_job, checkpoint_every=5), together=False)
         await reach(three, 12)
@@ -117,8 +118,26 @@ async def test_a_restart_costs_no_model(peers, long_job, monkeypatch):
         three[2].learner.die()
         await reach(three[:2], 25)
         await together(three)
-        assert fetched(three) == before
-        assert len(three[2].saw("train.rejoined")) == 1
+        assert fetched(three) == [*before[:2], before[2] + 1]
+        assert not three[2].saw("train.rejoined")
+
+
+async def test_a_learner_that_restarts_after_training_cut_off_keeps_its_model(peers, long_job):
+    async with peers() as start:
+        *others, lone = await start_all(start, 3, long_job, together=False)
+        await reach([*others, lone], 5)
+        before = fetched([lone])
+        start.cut_off("c")
+        lone.work_s = 0.01
+        await reach(others, others[0].progress.position.round + 12)
+        await lone.job.stop(True)
+        lone.work_s = 0.1
+        start.cut_off()
+        await lone.until(lambda: len(lone.overlay.links) == 2)
+        await lone.job.stop(False)
+        await lone.until(lambda: lone.saw("train.rejoined"), 60)
+        await together([*others, lone])
+        assert fetched([lone]) == before
 
 
 async def test_in_async_mode_a_lone_peer_does_not_run_ahead_either(peers, long_job):

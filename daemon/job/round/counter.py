@@ -48,8 +48,10 @@ class RoundCounter:
         position.had_partners = had_partners
         # How often this peer has trained the current round again while it was cut off. If the
         # exchange is all or nothing, the history has a round twice only after a return to a
-        # checkpoint, so it shows no such rounds.
-        self.repeats = 0 if exchange.is_all_or_nothing else repeats(history)
+        # checkpoint, so it shows no such rounds. Repeats of a later round than the checkpoint's
+        # next one are not in the model.
+        is_outdated = bool(history) and history[-1].round - history[-1].span > position.round
+        self.repeats = 0 if exchange.is_all_or_nothing or is_outdated else repeats(history)
 
     @staticmethod
     def restore(position: Position, *, round: int, trained: int, rounds: int) -> None:

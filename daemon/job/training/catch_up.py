@@ -7,7 +7,8 @@ Rules kept here:
   algorithm can mix models that have trained apart, the peer keeps its own model. Then no model is
   downloaded, and what each peer has learnt keeps its weight;
 - a peer that took no steps meanwhile takes the others' model, because averaging with its outdated
-  model would undo their progress.
+  model would undo their progress. A checkpoint is such a model, unless this peer has trained it on
+  while it was cut off.
 
 With an all-or-nothing exchange, `daemon.job.training.joint_model` does this instead.
 """
@@ -69,7 +70,12 @@ class CatchUp:
         if (round := bootstrapper.round_of_less_trained(own_state)) is None:
             # A peer that resumes its run follows the neighbours more than one round ahead.
             peers = bootstrapper.peers_to_follow(own_state, lead=1) if own_state.round else ()
-            if peers and self._keeps_model(peers):
+            goes_back = bool(peers) and self.goes_back(peers)
+            if not goes_back:
+                position.drop_out()
+            # Any other checkpoint is only an older state of the neighbours' model.
+            has_trained_apart = goes_back or self._counter.repeats > 0
+            if peers and has_trained_apart and self._keeps_model(peers):
                 self._rejoin(peers)
                 return
             round = await bootstrapper.start(own_state)
@@ -143,7 +149,8 @@ class CatchUp:
         """
         view = self._local.view
         position = self._local.progress.position
-        missed = max(map(view.round_of, peers_to_follow)) - position.round
+        trained = position.round + self._counter.repeats
+        missed = max(map(view.round_of, peers_to_follow)) - trained
         if position.has_dropped_out and missed > MAX_MISSED_ROUNDS:
             return False
         # A peer in the merge trains no more.
