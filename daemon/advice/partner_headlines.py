@@ -58,7 +58,7 @@ def concern(job: LocalJob) -> Headline | None:
     progress = job.local.progress
     if progress.results.merged is not None:  # once the merge has begun, only a delay matters
         return Headline("attention", other_problem) if other_problem else None
-    other_problem = other_problem or _left_out(job)
+    other_problem = other_problem or _owners_away(job) or _left_out(job) or _lost_partners(job)
     # Append this peer's own warning, because the other problem may last for the whole run, and
     # would hide it. This is not done if the last round mixed no other peer's model
     # (`alone_rounds`).
@@ -89,6 +89,41 @@ def _many_away(job: LocalJob) -> Message | None:
             page=f"{len(away)} of {others} other sites are away. {_away(away)}",
         )
     return None
+
+
+def _owners_away(job: LocalJob) -> Message | None:
+    """Name the members that have trained this run, and have died or stopped before its end."""
+    local = job.local
+    table = local.overlay.members
+    away = [
+        peer
+        for peer in local.members.interrupted.keys() - job.final_models.done()
+        if table.get(peer) is not None and peer not in table.revocations
+        if not table.is_live(peer) and not local.ignores(peer)
+    ]
+    if not away:
+        return None
+    return Message(
+        f"Training goes on without {local.names_of(away)}, so the model may forget their data.",
+        CALL_THEM,
+        Remedy("If one is gone for good, the founder runs: gossipctl revoke NAME.", page=""),
+    )
+
+
+def _lost_partners(job: LocalJob) -> Message | None:
+    """Name the partners whose changes are not mixed, although no cause is known."""
+    local = job.local
+    health = local.progress.health
+    lost = [peer for peer in health.lost_partners - local.members.ended if not local.ignores(peer)]
+    if not lost or health.alone_rounds:  # a peer that is alone has its own warning
+        return None
+    return Message(
+        f"The last rounds were mixed without {local.names_of(lost)}.",
+        Remedy(
+            "See gossipctl events, and check the connection: gossipctl doctor.",
+            page="Check the connection.",
+        ),
+    )
 
 
 def _incompatible_neighbour(job: LocalJob) -> Message | None:

@@ -16,9 +16,9 @@ Rules kept here:
   from the way that training has moved a result of `evaluate`;
 - a new partner may bring other data, so values from before it joined are not compared with later
   values;
-- this peer has *regrouped* if partners have come or gone, or if it has missed their rounds. A drop
-  soon afterwards is reported with that cause, unless a loss explodes. A drop of the training loss
-  then only shows the other data, and is not reported at all.
+- this peer has *regrouped* if other partners are mixed than before, or if it has missed their
+  rounds, as every late joiner has. A drop soon afterwards is reported with that cause, unless a
+  loss explodes. A drop of the training loss then only shows the other data, and is not reported.
 """
 
 from __future__ import annotations
@@ -27,11 +27,12 @@ import math
 import re
 from collections import deque
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from statistics import median
 
 from daemon.job.monitors.monitor import Verdict
+from daemon.job.state.attendance import mixed_partners
 from daemon.job.state.metric_drops import (
     ACCURACY,
     LOSS,
@@ -81,6 +82,16 @@ SCORE_WORDS = {"acc", "accuracy", "auc", "auroc", "bleu", "dice", "f1", "iou", "
 LOSS_WORDS = {"cer", "error", "loss", "mae", "mse", "perplexity", "ppl", "rmse", "wer"}
 
 
+@dataclass(frozen=True, slots=True)
+class Regrouping:
+    """The last change of this peer's partners. A drop within `values` values after its `round` is
+    blamed on it.
+    """
+
+    round: int = 0
+    values: int = 0
+
+
 class Series:
     """The values of one metric. Values that belong to a drop are not kept, so the level stays that
     from before the drop.
@@ -99,10 +110,16 @@ class Series:
         self.newest: float | None = None  # the last value, also if it belongs to a drop
         self.good_round = 0  # the round of the last value that was not a drop
         self.suspected: MetricDrop | None = None
-        self.regrouped_round = 0  # the round of the last regrouping
-        self.explained_values = 0  # a drop within this many values after it is blamed on it
 
-    def add(self, number: int, value: float, *, is_score: bool | None, records: float) -> None:
+    def add(
+        self,
+        number: int,
+        value: float,
+        *,
+        is_score: bool | None,
+        records: float,
+        regrouping: Regrouping,
+    ) -> None:
         """Add the value of round `number`, and check it for a drop.
 
         `is_score` is true if larger values are better, and None if that is unknown. `records` is
@@ -111,7 +128,8 @@ class Series:
         self.newest = value
         if self.suspected is not None and self.suspected.lasts_at(value):
             return
-        self.suspected = self._drop(number, value, is_score, records) if self._recent else None
+        drop = self._drop(number, value, is_score, records) if self._recent else None
+        self.suspected = drop and self._explained(drop, regrouping)
         if self.suspected is None:
             if not self.good_round:
                 self._first = value
@@ -165,19 +183,23 @@ class Series:
             limit = self._loss_limit(value, level)
         if limit is None:
             return None
-        drop = MetricDrop(self._name, number, level, value, limit)
-        # A recent regrouping may explain the drop.
-        values_since = sum(round >= self.regrouped_round for round in self._rounds)
-        # A peer that joined late needs MIN_VALUES before it can see an explosion. Its first losses
-        # are those of its own data, and may be far below the joint model's.
-        knows_scale = self._first_round <= 1 or len(self._recent) >= MIN_VALUES
-        is_explosion = knows_scale and self._explodes(value)
-        if values_since >= self.explained_values or is_explosion:
+        return MetricDrop(self._name, number, level, value, limit)
+
+    def _explained(self, drop: MetricDrop, regrouping: Regrouping) -> MetricDrop | None:
+        """Name a recent regrouping as the cause of a drop. Returns None if it is then harmless."""
+        values_since = sum(round >= regrouping.round for round in self._rounds)
+        is_explosion = self._explodes(drop.after)
+        # A peer that joined late has not seen the loss of an untrained model. Its first losses are
+        # those of its own data, and may be far below the joint model's.
+        if self._first_round > 1:
+            knows_scale = len(self._recent) >= MIN_VALUES
+            is_explosion &= knows_scale and drop.after > EXPLOSION * MIN_EXPLODED
+        if values_since >= regrouping.values or is_explosion:
             return drop
         if self._name == TRAINING_LOSS:  # the rise only shows other data, so begin a new level
             self.forget_recent()
             return None
-        return replace(drop, regrouped_round=self.regrouped_round)
+        return replace(drop, regrouped_round=regrouping.round)
 
     def _explodes(self, value: float) -> bool:
         return self._largest > 0 and value > max(MIN_EXPLODED, EXPLOSION * self._largest)
@@ -230,9 +252,17 @@ class Series:
 class Collapse:
     """Watches all metrics of one run."""
 
-    def __init__(self, job: Job, drops: Sequence[MetricDrop] = (), *, data_since: int = 0) -> None:
+    def __init__(
+        self,
+        job: Job,
+        drops: Sequence[MetricDrop] = (),
+        *,
+        data_since: int = 0,
+        loaded_round: int = 0,
+    ) -> None:
         """`drops` are the drops that were found before a restart. The rounds up to `data_since` had
-        other data, and are ignored.
+        other data, and are ignored. `loaded_round` is the round of the model that the learner has
+        loaded.
         """
         self._job = job
         self._data_since = data_since
@@ -243,7 +273,8 @@ class Collapse:
         self._records = 0.0  # the number of held-out groups of records; 0 while it is unknown
         # The number of partners in each of the last rounds.
         self._partners: deque[int] = deque(maxlen=RECENT // 2)
-        self._last_round = 0
+        self._regrouping = Regrouping()
+        self._last_round = loaded_round
 
     @property
     def drops(self) -> tuple[MetricDrop, ...]:
@@ -256,19 +287,7 @@ class Collapse:
         """
         if result.round <= self._data_since or result.sits_out:
             return Verdict()
-        partners = result.neighbours or 0
-        # More partners than in any recent round: one of them is new.
-        if partners > max(self._partners, default=partners):
-            for series in self._series.values():
-                series.forget_recent()
-        if self._has_regrouped(result):
-            # The partners are no fewer than before, and no more than recently: an absence is over.
-            is_back = self._partners[-1] <= partners <= max(self._partners)
-            for series in self._series.values():
-                series.regrouped_round = result.round
-                series.explained_values = AFTER_ABSENCE if is_back else RECENT
-        self._partners.append(partners)
-        self._last_round = result.round
+        self._note_partners(result)
         # Keep the last known count if this round has no evaluation.
         halves = (result.choosing or {}, result.reporting or {})
         self._records = sum(half.get("groups") or 0 for half in halves) or self._records
@@ -291,12 +310,28 @@ class Collapse:
         self._judge(number, held_out, min_rounds=0)
         return self._verdict()
 
-    def _has_regrouped(self, result: RoundResult) -> bool:
-        if not has_steady_partners(self._job) or not self._partners or result.neighbours is None:
-            return False
-        # This peer has missed rounds of its partners. A result covers `span` rounds.
-        has_jumped = result.neighbours > 0 and result.round - result.span > self._last_round
-        return has_jumped or result.neighbours != self._partners[-1]
+    def _note_partners(self, result: RoundResult) -> None:
+        """Note whether this peer has regrouped."""
+        is_steady = has_steady_partners(self._job)
+        # Where partners alternate, one round mixes only some of them. Old rounds have no weights.
+        partners = result.neighbours or 0
+        if is_steady and result.weights is not None:
+            partners = len(mixed_partners(result, self._job))
+        # This peer has missed rounds. A result covers `span` rounds.
+        has_jumped = result.round - result.span > self._last_round
+        if not self._partners:
+            if partners and has_jumped:
+                self._regrouping = Regrouping(result.round, RECENT)
+        elif partners > max(self._partners):  # one of them is new
+            self._regrouping = Regrouping(result.round, RECENT)
+            for series in self._series.values():
+                series.forget_recent()
+        elif is_steady and partners < self._partners[-1]:
+            self._regrouping = Regrouping(result.round, RECENT)
+        elif is_steady and partners and (has_jumped or partners > self._partners[-1]):
+            self._regrouping = Regrouping(result.round, AFTER_ABSENCE)  # an absence is over
+        self._partners.append(partners)
+        self._last_round = result.round
 
     def _verdict(self) -> Verdict:
         is_explained = all(drop.regrouped_round for drop in self.drops)
@@ -315,7 +350,9 @@ class Collapse:
             if name in self._series and not math.isnan(value):
                 records = self._records if name == ACCURACY else 0
                 is_score = self._is_score(name)
-                self._series[name].add(number, value, is_score=is_score, records=records)
+                self._series[name].add(
+                    number, value, is_score=is_score, records=records, regrouping=self._regrouping
+                )
 
     def _judge(self, number: int, metrics: Mapping[str, float], *, min_rounds: int) -> None:
         """End the drops that have recovered, and confirm those that have lasted `min_rounds`."""

@@ -15,6 +15,7 @@ from daemon.job.monitors.convergence import Convergence
 from daemon.job.monitors.decline import WORSE, Decline
 from daemon.job.monitors.early_end import Patience
 from daemon.job.monitors.final_figures import FinalFigures
+from daemon.job.monitors.lost_partners import LostPartners
 from daemon.job.monitors.monitor import Monitor, Verdict
 from daemon.job.monitors.pace import ALONE, LINE, WORK, Pace
 from daemon.job.state.local_peer import LocalPeer
@@ -61,7 +62,9 @@ class Monitors:
         self._constant = ConstantAnswer(job, has_held_out=configured.test_samples > 0)
         drops = decode_drops(local.store.get(DROPS_KEY), local.progress.run)
         local.progress.health.drops = drops
-        self._collapse = Collapse(job, drops, data_since=configured.data_since)
+        self._collapse = Collapse(
+            job, drops, data_since=configured.data_since, loaded_round=configured.round
+        )
         self.final_figures = FinalFigures(local, job, configured.revision)
         self._monitors: list[Monitor] = [
             self.final_figures,
@@ -69,6 +72,7 @@ class Monitors:
             self._constant,
             Decline(configured.test_samples),
             self._pace,
+            LostPartners(local, job),
             Patience(local, job.training, can_evaluate=can_evaluate),
             Convergence(job.training, local.report),
         ]

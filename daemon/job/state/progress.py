@@ -177,12 +177,14 @@ class Stall:
 
 @dataclass(slots=True)
 class Health:
-    """What is wrong with the run. Written by `monitors`, `stalls`, `work` and `failures`."""
+    """What is wrong with the run. Written by `monitors`, `lost_partners`, `stalls`, `work` and
+    `failures`."""
 
     stall: Stall | None = None
     outlier: Message = NO_MESSAGE  # describes the last update that was held back as harmful
     slow: str = ""  # why this peer is slow, as other peers get it (`learner.job.reasons`)
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
+    lost_partners: frozenset[str] = frozenset()  # the ids of partners that are no longer mixed
     worse: Message = NO_MESSAGE  # how much the model has got worse
     # The sudden drops of metrics that show a collapse; None before a model is loaded.
     drops: tuple[MetricDrop, ...] | None = None

@@ -173,3 +173,40 @@ def test_a_late_joiners_loss_explodes_also_after_a_partner_has_left():
         late = dataclasses.replace(result, round=result.round + 100, neighbours=partners)
         verdict = monitor.add(late)
     assert verdict.warnings[COLLAPSED]
+
+
+def joiners_warnings(job, losses, mixed):
+    """`mixed` has the number of mixed partners in each round; None where the joiner sits out."""
+    monitor = Collapse(job)
+    warnings = []
+    for number, (loss, count) in enumerate(zip(losses, mixed, strict=True), start=16):
+        weights = dict.fromkeys("ab"[: count or 0], 1 / 3)
+        result = RoundResult(
+            number, neighbours=2, weights=weights, loss=loss, sits_out=count is None
+        )
+        warnings += filter(None, monitor.add(result).warnings.values())
+    return warnings
+
+
+@pytest.mark.parametrize(
+    ("own_losses", "mixed"),
+    [
+        ([2.0, 0.3, 0.05], [None, None, 2]),
+        ([0.05] * 7, [2] * 7),  # the joint model arrives late
+        ([2.0, *[0.05] * 20], [*[0] * 20, 2]),  # it has had partners, but has not mixed them
+    ],
+)
+def test_the_joint_models_loss_on_a_joiners_data_is_no_collapse(own_losses, mixed):
+    assert not joiners_warnings(SCRIPT, [*own_losses, *[2.3] * 5], [*mixed, *[2] * 5])
+
+
+def test_a_joiner_of_an_async_run_reads_of_no_collapse():
+    job = job_from_table({"model": {"name": "script"}, "training": {"mode": "async"}}, source="t")
+    assert not joiners_warnings(job, [0.05, 0.05, *[2.3] * 5], [0, *[1] * 6])
+
+
+def test_a_run_that_continues_a_model_has_not_regrouped():
+    monitor = Collapse(SCRIPT, loaded_round=100)
+    for result in rounds("accuracy_after", [0.9, 0.9, *[0.1] * 5], neighbours=2):
+        verdict = monitor.add(dataclasses.replace(result, round=result.round + 100))
+    assert verdict.warnings[COLLAPSED]
