@@ -38,12 +38,19 @@ class LostPartners:
         self._missed = dict.fromkeys(present, 0) | {
             peer: self._missed.get(peer, 0) + 1
             for peer in absent
-            if peer in self._missed or self._trains(peer)
+            if (peer in self._missed or self._trains(peer))
+            and not self._is_idle(peer, result.round)
         }
         local.progress.health.lost_partners = frozenset(
             peer for peer, missed in self._missed.items() if missed >= MIN_EXCHANGES
         )
         return Verdict()
+
+    def _is_idle(self, peer: str, number: int) -> bool:
+        """Whether a partner has said that it has no change, as when its privacy budget is spent."""
+        note = self._local.view.announced(peer, number)
+        state = self._local.view.state(peer)
+        return (note is not None and note.lag > 0) or (state is not None and state.is_spent)
 
     def _trains(self, peer: str) -> bool:
         state = self._local.view.state(peer)

@@ -250,6 +250,16 @@ async def test_the_status_names_a_linked_partner_whose_changes_are_not_mixed(pee
         assert (await a.headline()).startswith("The last rounds were mixed without c.")
 
 
+async def test_an_idle_partner_is_not_lost(peers):
+    a, _, c = owners = owners_of("abc", rounds=1000, min_peers=3)
+    c.steps_left = 2 * STEPS
+    async with peers() as start:
+        await begin(start, owners)
+        await reach(a, 10)
+        assert a.peer.saw("train.round")[-1]["weights"][c.peer.id] == 0
+        assert not a.peer.progress.health.lost_partners
+
+
 @pytest.mark.parametrize("round", [12, 18])
 async def test_the_checkpoint_of_a_restarted_learner_undoes_no_round(peers, round):
     a, b = owners = owners_of("ab", rounds=ROUNDS, min_peers=2, checkpoint_every=10)
