@@ -104,8 +104,11 @@ class MessageCode:
         bounds: Floats | None = None,
         is_last: bool = False,
         is_from_split: bool = False,
+        levels: LevelCode | None = None,
     ) -> bytes:
-        """Encode a message with this `change` of its weights, in about `bits` bits a weight."""
+        """Encode a message with this `change` of its weights, in about `bits` bits a weight.
+        `levels` is another code for that change, which `read` then needs too."""
+        levels = levels or self._levels
         exact = self._exact_of(message)
         coded_tracker = tracker = None
         # HAS_GRADIENT is the scalar "has a tracker". A run's last message needs no tracker, because
@@ -119,7 +122,7 @@ class MessageCode:
                 self._round.tracker(), TRACKER_SHARE * bits
             )
             bits *= 1 - TRACKER_SHARE
-        coded, changes = self._levels.encode(change, bits, weights=self.weights_in(message))
+        coded, changes = levels.encode(change, bits, weights=self.weights_in(message))
         bounds_bytes = b"" if bounds is None else bounds.tobytes()
         self._own = Message(changes, exact, tracker, bounds, is_from_split)
         return msgspec.msgpack.encode(
@@ -139,11 +142,11 @@ class MessageCode:
         self._own = None
         return own if own and isinstance(arrival.form, Compressed) else self.read(arrival)
 
-    def read(self, arrival: Arrival) -> Message | None:
+    def read(self, arrival: Arrival, levels: LevelCode | None = None) -> Message | None:
         """Decode a message. Return None if it is invalid."""
         if isinstance(arrival.form, Compressed):
             has_bounds = isinstance(arrival.form, ChangesOfJoint)
-            message = self._read_changes(arrival.payload, has_bounds=has_bounds)
+            message = self._read_changes(arrival.payload, levels or self._levels, has_bounds)
         else:
             message = self._read_whole(arrival.payload)
         return message if message and self._has_possible_scalars(message) else None
@@ -177,7 +180,7 @@ class MessageCode:
             return Message(message, exact, tracker=None)
         return Message(message, exact, by_block(message, self._exact.stop))
 
-    def _read_changes(self, payload: Buffer, *, has_bounds: bool) -> Message | None:
+    def _read_changes(self, payload: Buffer, levels: LevelCode, has_bounds: bool) -> Message | None:
         """Decode a compressed message. Return None if it is invalid."""
         try:
             changes = msgspec.msgpack.decode(payload, type=Changes)
@@ -186,7 +189,7 @@ class MessageCode:
             if has_bounds:
                 bounds = _floats(changes.bounds, 3 * len(self._round.tensor_sizes)).reshape(3, -1)
             tracker = None if changes.tracker is None else self._levels.decode(changes.tracker)
-            weights = self._levels.decode(changes.weights)
+            weights = levels.decode(changes.weights)
         # Deeply nested msgpack data cause a RecursionError.
         except (ValueError, msgspec.DecodeError, RecursionError):
             return None
