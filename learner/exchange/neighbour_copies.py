@@ -1,12 +1,16 @@
 """Compressed gossip for peers that mix only with their neighbours, and so keep no joint model.
 
 Theory of operation. A peer and all its neighbours keep a copy of that peer's weights. The peer's
-message either has compressed changes of the copy, or is whole and replaces the copy. Each peer then
-adds to its model the mean of all copies, minus its own copy (CHOCO-SGD, Koloskova et al., 2019). So
-what compression has left out is sent later, and the mean of all models is preserved. The rest of
-the round is as in `joint_model`, with the mean of the copies in place of the joint model.
+message either has compressed changes of the copy, or is whole and replaces the copy. For each
+neighbour, a peer then adds to its model a share of that neighbour's copy minus its own copy
+(CHOCO-SGD, Koloskova et al., 2019). So what compression has left out is sent later, and the mean of
+all models is preserved. The rest of the round is as in `joint_model`, with this peer's mixed model
+in place of the joint model.
 
 Rules kept here:
+- with few bits, a message changes only a stripe of the copy (`stripes`);
+- two neighbours mix only the weights that both have just sent. An older difference of the copies
+  has moved the models already. To add it in each round would drive them past each other;
 - a copy's *name* is a checksum of the messages that have made it. A peer sends changes only if all
   its partners have reported the same name for its copy, and otherwise its whole message;
 - a name may also be the digest of a joint model's reference, such as the initial weights. The copy
@@ -18,7 +22,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy
 import torch
@@ -26,11 +30,19 @@ from torch import Tensor
 
 from learner.aggregation.mean import consensus_distance
 from learner.aggregation.pieces import Vector
-from learner.algorithms.joint import JointMean
+from learner.algorithms.joint import JointMean, JointScaffoldRound
 from learner.exchange.interface import Arrival, Average
 from learner.exchange.joint_model import JointModel
 from learner.exchange.level_code import Read
-from learner.exchange.planned_messages import Mean, Message, MessageCode, by_block, weighted_mean
+from learner.exchange.planned_messages import (
+    TRACKER_SHARE,
+    Mean,
+    Message,
+    MessageCode,
+    by_block,
+    weighted_mean,
+)
+from learner.exchange.stripes import HEADER, Stripe, StripeCode
 from learner.job.forms import ChangesOfCopy, Form
 from learner.kernels.blocks import Block, Floats
 from learner.protocol.rounds import Encode
@@ -40,6 +52,7 @@ from learner.protocol.rounds import Encode
 class _Copy:
     weights: Floats  # [k]
     name: str
+    renewed: Stripe = Stripe()  # noqa: RUF009 (frozen); the weights of its last message
 
 
 class NeighbourCopies:
@@ -69,7 +82,11 @@ class NeighbourCopies:
         def change(block: Block) -> Floats:
             return weights(block) - copy.weights[block.part]
 
-        return self._joint.code.encode(message, change, command.bits)
+        arithmetic = self._joint.arithmetic
+        tracker_share = TRACKER_SHARE if isinstance(arithmetic, JointScaffoldRound) else 0.0
+        stripe = Stripe.of_round(command.round, command.bits * (1 - tracker_share))
+        levels = StripeCode(arithmetic.blocks, stripe)
+        return stripe.header + self._joint.code.encode(message, change, command.bits, levels=levels)
 
     def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:
         """Update the copies from a round's messages, and describe their weighted mean. Changes of a
@@ -78,9 +95,11 @@ class NeighbourCopies:
         weights = {}
         copies = {}
         for arrival in (own, *others):
-            read = self._joint.code.read_own if arrival is own else self._joint.code.read
-            message = messages[arrival.sender] = read(arrival)
-            copy = None if message is None else self._updated_copy(arrival, message)
+            if isinstance(arrival.form, ChangesOfCopy):
+                message, copy = self._take_changes(arrival, is_own=arrival is own)
+            else:
+                message, copy = self._take_whole(arrival)
+            messages[arrival.sender] = message
             weights[arrival.sender] = 0.0 if copy is None else arrival.weight
             if copy is not None:
                 copies[arrival.sender] = copy
@@ -109,24 +128,30 @@ class NeighbourCopies:
             return _Copy(self._copy_of(self._joint.arithmetic.reference().values), name)
         return None
 
-    def _updated_copy(self, arrival: Arrival, message: Message) -> _Copy | None:
-        """Apply a message to its sender's copy, perhaps in place, and return the new copy. Return
-        None if the changes refer to a copy that this peer does not have.
-        """
-        old_name = _copy_name_in(arrival.form)
-        name = f"{zlib.crc32(arrival.payload, zlib.crc32(old_name.encode())):08x}"
-        if not old_name:  # a whole message
-            self._copies.pop(arrival.sender, None)  # to free its memory first
-            return _Copy(self._copy_of(by_block(message.whole)), name)
-        if (copy := self._find(arrival.sender, old_name)) is None:
-            return None
+    def _take_whole(self, arrival: Arrival) -> tuple[Message | None, _Copy | None]:
+        """Decode a whole message, and make it its sender's copy. Both are None if it is invalid."""
+        if (message := self._joint.code.read(arrival)) is None:
+            return None, None
+        self._copies.pop(arrival.sender, None)  # to free its memory first
+        return message, _Copy(self._copy_of(by_block(message.whole)), _name_after(arrival))
 
-        def add_changes(block: Block) -> None:
-            weights = copy.weights[block.part]
-            weights += message.changes.values(block, weights)
-
-        self._joint.arithmetic.blocks.map(add_changes)
-        return _Copy(copy.weights, name)
+    def _take_changes(
+        self, arrival: Arrival, *, is_own: bool
+    ) -> tuple[Message | None, _Copy | None]:
+        """Decode a compressed message, and apply it to its sender's copy, in place. Both are None
+        if it is invalid. The copy is None if this peer does not have it."""
+        if (stripe := Stripe.parse(arrival.payload)) is None:
+            return None, None
+        blocks = self._joint.arithmetic.blocks
+        levels = StripeCode(blocks, stripe)
+        body = replace(arrival, payload=memoryview(arrival.payload)[HEADER.size :])
+        code = self._joint.code
+        message = code.read_own(body) if is_own else code.read(body, levels)
+        copy = self._find(arrival.sender, _copy_name_in(arrival.form))
+        if message is None or copy is None:
+            return message, None
+        blocks.map(lambda block: levels.add(message.changes, block, copy.weights[block.part]))
+        return message, _Copy(copy.weights, _name_after(arrival), stripe)
 
     def _copy_of(self, read: Read) -> Floats:
         weights = numpy.empty(self._count, numpy.float32)
@@ -141,8 +166,14 @@ def _copy_name_in(form: Form) -> str:
     return form.name if isinstance(form, ChangesOfCopy) else ""
 
 
+def _name_after(arrival: Arrival) -> str:
+    """Name the copy that a message makes."""
+    old_name = _copy_name_in(arrival.form)
+    return f"{zlib.crc32(arrival.payload, zlib.crc32(old_name.encode())):08x}"
+
+
 class _MeanOfCopies(Mean):
-    """The weighted mean of a peer's and its neighbours' copies. This peer's copy is the first."""
+    """The weighted mean of a peer's and its neighbours' copies."""
 
     is_new_model = False  # so `scaffold` keeps its momentum
 
@@ -156,16 +187,25 @@ class _MeanOfCopies(Mean):
         code: MessageCode,
     ) -> None:
         super().__init__(messages, weights, me=me, code=code)
-        self._models = [
-            (self.shares[sender], copy.weights)
+        self._own_copy = copies[me]
+        self._others = [
+            (self.shares[sender], copy)
             for sender, copy in copies.items()
-            if self.shares[sender]
+            if sender != me and self.shares[sender]
         ]
 
     def mix(self, block: Block, own: Floats) -> Floats:
-        """Return a block of the mean. Overwrite this peer's weights `own` with the mean plus what
-        is not sent yet, or with the mean alone if its message has no mixing weight."""
-        models = [(share, model[block.part]) for share, model in self._models]
-        mean = weighted_mean(models)
-        own[:] = mean + (own - models[0][1]) if self.is_own_counted else mean
-        return mean
+        """Move a block of this peer's weights `own` towards its neighbours, and return it. If its
+        message has no mixing weight, it takes the mean of their copies."""
+        if not self.is_own_counted:
+            own[:] = weighted_mean(
+                [(share, copy.weights[block.part]) for share, copy in self._others]
+            )
+            return own
+        own_copy = self._own_copy.weights[block.part]
+        for share, copy in self._others:
+            if stripe := copy.renewed.shared_with(self._own_copy.renewed):
+                positions = stripe.within(block)
+                difference = copy.weights[block.part][positions] - own_copy[positions]
+                own[positions] += numpy.float32(share) * difference
+        return own

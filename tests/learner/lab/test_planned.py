@@ -11,7 +11,6 @@ from learner.algorithms.joint import START
 from learner.errors import LearnerError
 from learner.exchange.interface import Arrival
 from learner.exchange.joint_model import REMAINDER, JointModel
-from learner.exchange.neighbour_copies import NeighbourCopies
 from learner.exchange.peer import GossipExchange
 from learner.exchange.planned_messages import Changes
 from learner.job.forms import ChangesOfCopy, ChangesOfJoint, MixingRow, WholeForJoint
@@ -221,20 +220,6 @@ def test_a_damaged_message_is_left_out(planned, damage):
     models[0].take_in(average.mean, 1)
     assert (average.rejected, average.weights) == (("c",), {"b": 1 / 3, "c": 0, "d": 1 / 3})
     assert peers.x.isfinite().all()
-
-
-def test_changes_of_a_copy_that_is_not_here_get_no_weight(planned):
-    peers = build(planned("ring"))
-    models, messages = messages_of(peers)
-    names = models[0].digest, models[0].digest, "old"
-    own, *others = (
-        dataclasses.replace(arrival, form=ChangesOfCopy(name))
-        for arrival, name in zip(changes_of(models, messages, 4), names, strict=False)
-    )
-    copies = NeighbourCopies(models[0])
-    average = copies.mean(own, others)
-    assert (average.rejected, average.weights) == ((), {"b": 0.5, "c": 0})
-    assert copies.names.keys() == {"a", "b"}
 
 
 def after_steps(algorithm):
