@@ -33,6 +33,7 @@ from daemon.job.state.waiting import SILENT_S
 from daemon.job.sums import events
 from daemon.job.sums.agreement import Agreement
 from daemon.job.sums.events import Event, GiveUp, MaskForGroup, Send
+from daemon.job.sums.partner_times import PartnerTimes
 from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.protocol.sums import MAX_EXPONENT, MAX_WEIGHT, MIN_EXPONENT
@@ -67,8 +68,7 @@ class Driver:
         self._terms: dict[str, GroupTerms] = {}  # each member's last terms
         # Each member's last standing, and when it arrived.
         self._standings: dict[str, tuple[SumState, float]] = {}
-        # When each member's newest key arrived. It sends one when it has finished training.
-        self._ready_at: dict[str, float] = {}
+        self.times = PartnerTimes()
         self._compatible: set[str] = set()  # the members whose notes the agreement gets
         self._listeners: set[str] = set()  # the members that get this peer's notes
         # The members that train this run, as last told to the agreement with an `Expected` event.
@@ -106,6 +106,8 @@ class Driver:
             self.mask = None
             self.given_up = None
             self._is_summing = False
+        if isinstance(event, (events.Summed, events.Holds)):
+            self.times.on_own_turn(now)
         for effect in agreement.handle(event, now):
             if isinstance(effect, Send):
                 for peer in self._listeners if effect.to is None else {effect.to} & self._listeners:
@@ -114,9 +116,11 @@ class Driver:
             if isinstance(effect, MaskForGroup):
                 self.mask = effect
                 self._is_summing = True
+                self.times.on_masked(effect.members)
             else:  # GiveUp
                 self.given_up = effect
                 self._is_summing = False
+                self.times.on_own_turn(now)
             # Wake the task that runs the round: it waits for `mask` or `given_up`.
             local.touch_round()
         self._timer.deadline = agreement.wake_at
@@ -164,9 +168,8 @@ class Driver:
             self._local.trust.refuse(peer, SIZE, "its weight or its exponents are out of range")
             return
         else:
-            # Heartbeats repeat the same key. Only a new key means that training has just ended.
-            if peer not in self._standings or self._standings[peer][0].ready != note.ready:
-                self._ready_at[peer] = now
+            old, _ = self._standings.get(peer, (None, now))
+            self.times.on_standing(peer, old, note, now)
             self._standings[peer] = note, now
         if peer in self._compatible:
             self.handle(events.Received(peer, note))
@@ -180,23 +183,12 @@ class Driver:
 
     def forget(self, peer: str) -> None:
         """Forget a member that has left or was blocked, or whose learner has restarted."""
-        for known in (self._terms, self._standings, self._ready_at):
-            known.pop(peer, None)
+        self._terms.pop(peer, None)
+        self._standings.pop(peer, None)
+        self.times.forget(peer)
         if self._local.trust.blocks(peer):
             self._listeners.discard(peer)
         self._leave_out(peer)
-
-    def early_s(self, peers: Collection[str], now: float) -> float:
-        """Return how long before `now` more than half of these members had finished training; 0 if
-        they had not.
-        """
-        # With the longest time first, the middle entry is the time since a majority has been ready.
-        since_s = sorted((now - self._ready_at.get(peer, now) for peer in peers), reverse=True)
-        return max(0.0, since_s[len(peers) // 2])
-
-    def ready_times(self, peers: Collection[str]) -> dict[str, float]:
-        """Return the Trio time at which each of these members' newest key has arrived."""
-        return {peer: self._ready_at[peer] for peer in peers if peer in self._ready_at}
 
     def still_summing(self, mask: MaskForGroup) -> list[str]:
         """Return the members of a sum that are still heard, and have neither completed it nor given

@@ -327,12 +327,12 @@ class SumExchange:
             partners=others,
             waited_s=trio.current_time() - began - self._reporter.idle_s,
             idle_s=self._reporter.idle_s,
-            early_s=driver.early_s(others, began),
+            early_s=driver.times.early_s(began),
             summed=others,
             damping=damping.agreed(ready.damping for ready in mask.members.values()),
         )
         self._local.progress.waits.add_wait(
-            began + self._reporter.idle_s, driver.ready_times(others)
+            began + self._reporter.idle_s, driver.times.ready_times()
         )
         self._reporter.on_summed(mask, incoming.slow(trained.local_s))
         # Slower members may still need this peer's slice.
