@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 
 from learner.job.algorithms import SCAFFOLD
 from learner.job.planning import Plan, Workload, longest_span
+from learner.job.sections.plan import PlanSettings
 from learner.job.settings import Gossip, Job
 from learner.schema import Problem
 
@@ -41,17 +42,19 @@ UNPLANNED = Turn(is_planned=False)  # every turn of a job without a plan
 
 def why_no_plan(job: Job) -> str:
     """Name the setting that keeps a job from having a plan, or return ''."""
+    # A secure sum is never compressed, so a plan can only lengthen its turns.
+    is_secure = job.privacy.secure_aggregation
     obstacles = {
         f"the algorithm {job.algorithm.name}": job.algorithm.name not in ALGORITHMS,
         "weighting by quality": job.algorithm.weighting == "quality",
         "the async mode": job.training.mode != "sync",
-        "gossip.wire": job.gossip.wire != "fp32",
+        "gossip.wire": job.gossip.wire != "fp32" and not is_secure,
         "gossip.fragments": job.gossip.fragments > 1,
         f"the topology {job.gossip.topology}": job.gossip.topology not in STEADY_TOPOLOGIES,
         "a one-way edge": any("->" in edge for edge in job.gossip.edges),
         "a robust rule": job.robust.active,
         "differential privacy": job.privacy.active,
-        "secure aggregation": job.privacy.secure_aggregation,
+        "secure aggregation": is_secure and (job.plan.is_fixed or not can_overlap(job)),
     }
     return next((name for name, applies in obstacles.items() if applies), "")
 
@@ -62,7 +65,13 @@ def has_steady_partners(job: Job) -> bool:
 
 
 def may_have_plan(job: Job) -> bool:
-    """Whether a job names a plan, or gossipd may have given it one (`learner.job.defaults`)."""
+    """Whether a job's gossip may have a plan, with compression and an overlap."""
+    return may_plan_turns(job) and not job.privacy.secure_aggregation
+
+
+def may_plan_turns(job: Job) -> bool:
+    """Whether a job names a plan, or gossipd may have given it one (`learner.job.defaults`). That
+    includes the plan of secure sums (`daemon.job.sums.planner`)."""
     is_possible = job.plan.is_named or (job.trains_script and not job.training.delay)
     return is_possible and not why_no_plan(job)
 
@@ -151,6 +160,8 @@ def check_plan(job: Job, source: str) -> list[Problem]:
         hint = "leave one of them out"
         if job.algorithm.name not in ALGORITHMS:
             hint = 'write algorithm = "scaffold" or "dpsgd", or leave out [plan]'
+        elif not why_no_plan(replace(job, plan=PlanSettings(auto=True))):
+            hint = "write plan.auto = true in its place, or raise training.local_steps"
         return [Problem(source, "plan", f"does not go with {obstacle}", hint)]
     if plan.auto and plan.is_fixed:
         hint = "leave out plan.auto, or the other keys of [plan]"

@@ -80,6 +80,7 @@ class SumOffered:
     repeats: str = ""
     # True if the update is empty because the guard has discarded it. Training again may then help.
     is_held_back: bool = False
+    max_span: int = 1  # the most rounds that a plan may give this peer's turns
 
 
 @dataclass(frozen=True, slots=True)

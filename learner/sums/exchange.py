@@ -49,7 +49,7 @@ from learner.protocol.shared_memory import Pool
 from learner.script.trainer import ScriptTrainer
 from learner.sums import masked_sum
 from learner.sums.masked_sum import Bytes, SumFailed, Update
-from learner.sums.repeats import MaskedUpdates, least_distance, why_repeated
+from learner.sums.repeats import MaskedUpdates, least_distance, longest_fresh_span, why_repeated
 from learner.sums.values import JointValues
 from learner.training.local_training import State
 
@@ -94,6 +94,7 @@ class _Round:
 
     start: Tensor  # the joint model and the personal layers, float32 [1, d] on the CPU
     memory: Memory  # the algorithm's memory at the start
+    span: int  # the rounds of its turn
     number: int = 0  # the round's number; 0 until the local steps are done
     message: Tensor | None = None  # the trained values, float32 [1, m]
     joint: Tensor | None = None  # the joint model in the same form as `message`
@@ -151,12 +152,14 @@ class SumExchange:
         x = self._trainer.x
         if self._start is None:
             self._start = torch.empty(x.shape, dtype=x.dtype, device="cpu")
-        self._round = _Round(self._start.copy_(x), dict(self._algorithm.memory))
+        self._round = _Round(self._start.copy_(x), dict(self._algorithm.memory), command.turn.span)
         return self.forget
 
     def snapshot(self, round: int) -> Tensor:
         """Take the round's local steps, and return the message, float32 [1, m]."""
-        return dense(round_of(self._algorithm).snapshot(round, copy=False), self._words.values)
+        assert self._round is not None
+        message = round_of(self._algorithm).snapshot(round, copy=False, span=self._round.span)
+        return dense(message, self._words.values)
 
     def hand_over(self, message: Vector, command: messages.RunLocal, steps: int) -> memoryview:
         """Make the update and its key from `message`. Raises LearnerError (model) if it diverged.
@@ -266,6 +269,20 @@ class SumExchange:
             is_real_update,
             repeat_reason,
             is_held_back,
+            self._max_span(round),
+        )
+
+    def _max_span(self, round: _Round) -> int:
+        """Return the most rounds that a plan may give this peer's turns."""
+        trainer = self._trainer
+        if not isinstance(trainer, ScriptTrainer):
+            return 1
+        if not trainer.follows_plans and not trainer.has_ended:
+            return 1
+        drawn_each_step = trainer.drawn / round.steps if round.steps else 0.0
+        return longest_fresh_span(
+            records=trainer.samples[0],
+            drawn_each_round=drawn_each_step * self._job.training.local_steps,
         )
 
     def _mask(self, round: _Round, update: Update, command: sums.Mask) -> memoryview:

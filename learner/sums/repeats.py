@@ -22,6 +22,7 @@ from pathlib import Path
 import msgspec
 
 from gossipd.system.files import write_whole
+from learner.job.sections.plan import MAX_FIXED_ROUNDS
 from learner.job.secure_sums import MAX_DRAWN_FRACTION
 from learner.job.settings import Job
 from learner.sums.masked_sum import SumFailed
@@ -58,6 +59,22 @@ def why_repeated(job: Job, *, records: int, drawn: int) -> str:
         f"a round draws {drawn:,} of this site's {records:,} records without noise, so training"
         " anew would give about the same update"
     )
+
+
+def longest_fresh_span(*, records: int, drawn_each_round: float) -> int:
+    """Return the most rounds in a turn with which a plan does not make this peer's updates repeat.
+
+    There is no such limit if a single round repeats already, or if `drawn_each_round` is unknown
+    (0). Other members learn the limit. It is a power of two, so that it tells the number of records
+    only as roughly as `learner.job.sizes.about` does.
+    """
+    limit = MAX_DRAWN_FRACTION * records
+    if not 0 < drawn_each_round < limit:
+        return MAX_FIXED_ROUNDS
+    span = 1
+    while 2 * span * drawn_each_round < limit:
+        span *= 2
+    return min(span, MAX_FIXED_ROUNDS)
 
 
 def least_distance(job: Job, *, records: int, drawn: int) -> float:

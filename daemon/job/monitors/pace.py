@@ -17,7 +17,7 @@ from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.job.combinations import allows_clock
 from learner.job.pace import MAX_SCALE
-from learner.job.plans import may_have_plan
+from learner.job.plans import may_plan_turns
 from learner.job.settings import Job
 
 # Warn after this many successive rounds without another peer's model. If an exchange takes several
@@ -115,7 +115,7 @@ class Pace:
     def _local_steps(self) -> str:
         """The name of `training.local_steps` for a remedy. Setting it turns the automatic plan off,
         so the text adds `plan.auto` where the job would lose its plan."""
-        could_lose_plan = may_have_plan(self.job) and not self.job.plan.is_named
+        could_lose_plan = may_plan_turns(self.job) and not self.job.plan.is_named
         return "training.local_steps" + (" (with plan.auto = true)" if could_lose_plan else "")
 
     @property
@@ -195,7 +195,7 @@ class Pace:
             remedy = "a longer training.round_s, or a smaller training.batch_size"
         # The job could have rounds by the clock. Fewer steps would not help, because a plan would
         # lengthen short rounds again.
-        elif allows_clock(job) and may_have_plan(job):
+        elif allows_clock(job) and may_plan_turns(job):
             remedy = "training.round_s, or a smaller model"
         elif allows_clock(job):
             remedy = "fewer training.local_steps, a smaller model, or training.round_s"

@@ -18,6 +18,7 @@ from learner.job.combinations import allows_clock
 from learner.job.planning import GOOD_SHARE, MIN_MESSAGE_BYTES
 from learner.job.plans import why_no_plan
 from learner.job.sections.plan import OUTER_RULE_SINCE
+from learner.job.secure_sums import SUM_PLANS_SINCE
 from learner.job.settings import Job
 
 SEE_MANUAL = "see gossipd manual bandwidth"
@@ -151,6 +152,12 @@ class TimeReport:
                 remedy += ", and plan.auto = true in the job"
         elif job.plan.is_fixed:
             remedy = self._submit_with("plan.auto = true in place of its fixed plan")
+        elif self._has_plan and self._use.usual_plan and job.privacy.secure_aggregation:
+            remedy = (
+                "a secure sum is not compressed, and the run's length and the owners' numbers of"
+                " records limit its turns. A faster line helps (check overlay.upload_limit), or"
+                " fewer trained weights (LoRA)"
+            )
         elif self._has_plan and self._use.usual_plan:
             remedy = (
                 "the plan saves what it can without harm to the model. A faster line helps"
@@ -165,26 +172,29 @@ class TimeReport:
 
     def _would_compress(self) -> bool:
         """Whether the plan would compress if all partners could."""
+        if self._job.privacy.secure_aggregation:
+            return False
         is_large = self._local.progress.model.size_bytes >= MIN_MESSAGE_BYTES
         loses_much_time = (self._use.whole.share or 1.0) < GOOD_SHARE
         return self._job.plan.bits > 0 or (self._has_plan and is_large and loses_much_time)
 
     def _upgrade_advice(self) -> str:
-        """Say which members need an upgrade before messages can be compressed; '' if none does."""
+        """Say which members need an upgrade before the plan can take effect; '' if none does."""
         if names := ", ".join(map(self._local.name_of, self._use.without_kernels)):
             return (
                 f"compression needs numba, which cannot be loaded at {names} (see learner.log"
                 " there); run pip install --upgrade numba, and restart gossipd"
             )
+        since, what = OUTER_RULE_SINCE, "compression needs"
+        if self._job.privacy.secure_aggregation:
+            since, what = SUM_PLANS_SINCE, "longer turns need"
         overlay = self._local.overlay
         older = [
             peer
             for peer in overlay.links
-            if overlay.version_of(peer) < OUTER_RULE_SINCE and peer in overlay.graph.learners()
+            if overlay.version_of(peer) < since and peer in overlay.graph.learners()
         ]
-        return (
-            f"compression needs a newer gossipd at {self._local.names_of(older)}" if older else ""
-        )
+        return f"{what} a newer gossipd at {self._local.names_of(older)}" if older else ""
 
     def _too_slow(self, peers: Collection[str]) -> str:
         text = f"the connection to {self._local.names_of(peers)} is too slow for a round"

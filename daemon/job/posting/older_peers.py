@@ -19,6 +19,7 @@ from gossipd.tasks.metrics import METRICS
 from learner.job.algorithms import SCAFFOLD
 from learner.job.columns import later_than
 from learner.job.combinations import added_in_13, refused_in_17
+from learner.job.secure_sums import SUM_PLANS_SINCE
 from learner.job.settings import Job
 from learner.schema import declared
 
@@ -66,6 +67,8 @@ def _unknown_combinations(version: int, job: Job) -> list[str]:
     """List the uses of settings that `version` knows, but does not support in this way."""
     unknown = []
     base = job.model.pinned
+    if version < SUM_PLANS_SINCE and job.plan.auto and job.privacy.secure_aggregation:
+        unknown.append("plan.auto with secure aggregation")
     if version < 22 and job.training.delay and job.algorithm.name == SCAFFOLD:
         unknown.append("training.delay with scaffold")
     if version < 20 and job.training.round_s and job.trains_script:

@@ -15,7 +15,8 @@ from typing import Annotated
 import msgspec
 
 from learner.job.damping import UNDAMPED
-from learner.job.sections.plan import OUTER_RULE_SINCE
+from learner.job.sections.plan import MAX_FIXED_ROUNDS, OUTER_RULE_SINCE
+from learner.job.secure_sums import SUM_PLANS_SINCE
 from learner.protocol.sums import KEY_BYTES
 from overlay.wire.codec import Packed, since
 
@@ -23,6 +24,8 @@ MAX_HEARD = 32  # the most members in `GroupTerms.hears`, from which a peer choo
 MAX_EXPONENTS = 16
 MAX_EXPONENT = 2048  # beyond the exponents of float64
 MAX_TEXT = 128
+MAX_TIME_S = 1e6
+ANY_SPAN = 0  # in a standing: the sender takes the span of the others
 
 Ids = Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_HEARD)]
 
@@ -55,6 +58,9 @@ class Ready(Packed, frozen=True):
     - `counts`: false if the update has only zeros, which hide no other update.
     - `damping`: see `learner.job.damping`. It follows from earlier sums, and from the rounding of
       the member's own gradient in them. So it has only two decimals.
+    - `max_span`: the most rounds that the member's turns may have.
+    - `steps_s`, `sum_s`: its usual times for a round's steps and for a sum; 0 if they are unknown,
+      or the run has no plan (`daemon.job.sums.planner`).
     """
 
     key: bytes
@@ -62,6 +68,9 @@ class Ready(Packed, frozen=True):
     exponents: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_EXPONENTS)]
     counts: bool = True
     damping: Annotated[float, msgspec.Meta(ge=0), since(OUTER_RULE_SINCE)] = UNDAMPED
+    max_span: Annotated[int, msgspec.Meta(ge=1, le=MAX_FIXED_ROUNDS), since(SUM_PLANS_SINCE)] = 1
+    steps_s: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIME_S), since(SUM_PLANS_SINCE)] = 0.0
+    sum_s: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIME_S), since(SUM_PLANS_SINCE)] = 0.0
 
     def __post_init__(self) -> None:
         if len(self.key) != KEY_BYTES:
@@ -119,6 +128,7 @@ class SumState(Packed, frozen=True, tag="standing"):
       sender has them all.
     - `has_masked`: whether the sender has masked its update for that sum.
     - `summed`: the `sum_digest` of its last complete sum, whose slice it still serves.
+    - `span`: the rounds of its turn that begins with `joint`, or ANY_SPAN.
     """
 
     run: str
@@ -129,6 +139,7 @@ class SumState(Packed, frozen=True, tag="standing"):
     sum_digest: str = ""
     has_masked: bool = False
     summed: str = ""
+    span: Annotated[int, msgspec.Meta(ge=0, le=MAX_FIXED_ROUNDS), since(SUM_PLANS_SINCE)] = 1
 
     def __post_init__(self) -> None:
         _check_texts(self.run, self.ids_digest, self.sum_digest, self.summed)

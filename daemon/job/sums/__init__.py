@@ -1,8 +1,8 @@
 """Implements secure aggregation: the members agree on a sum group, and add up masked updates.
 
 Start reading at `exchange`, which runs a round's sum. The machine in `agreement` finds the group,
-and `transfers` moves the data. In this folder, a group is always a sum group, and all its members
-have the same joint model.
+`transfers` moves the data, and `planner` lengthens the turns on slow lines. In this folder, a group
+is always a sum group, and all its members have the same joint model.
 
 Members send each other two kinds of note. A member's *terms* (`GroupTerms`) are its conditions for
 a group. They list the members that it *hears* (whose notes keep arriving), those that its owner has

@@ -19,6 +19,8 @@ Rules kept here:
   Members that disagree lose a round, but reveal nothing, so they need no consensus;
 - this peer waits for members that train, fetch a later model or have a slow connection. It does not
   wait for *silent* members, which have sent no standing for SILENT_S;
+- all updates of a sum have the same span. If a member of the proposed group has a shorter one,
+  this peer gives its update up before it masks, and trains that shorter turn;
 - an idle member takes part with zeros (`Ready.counts` is false), so that it keeps the joint model;
 - a sum has failed when a member whose slice is missing is no longer heard, or has given the sum up;
 - if members have different joint models, the model with more rounds wins. With equal rounds, the
@@ -36,7 +38,7 @@ from typing import assert_never
 import msgspec
 
 from daemon.job.state.approved_members import ApprovedMembers
-from daemon.job.state.sum_notes import MAX_HEARD, GroupTerms, Joint, Ready, SumState
+from daemon.job.state.sum_notes import ANY_SPAN, MAX_HEARD, GroupTerms, Joint, Ready, SumState
 from daemon.job.state.waiting import REPORT_S, SILENT_S
 from daemon.job.sums import events
 from daemon.job.sums.choice import best_group
@@ -104,6 +106,7 @@ class Agreement:
         self._expected_until: dict[str, float] = {}
         self._sitting_out = SittingOut()
         self.joint = Joint()  # identifies this peer's joint model; a later one compares greater
+        self._span = ANY_SPAN  # of this peer's turn that begins with that model
         # The group that this peer proposes; () if it finds no group.
         self.proposed: tuple[str, ...] = ()
         # The key and weight of the update that the learner has offered; None while it trains.
@@ -137,6 +140,7 @@ class Agreement:
         effects += self._give_up_if_hopeless()
         self._blame_silent_members()
         self._propose()
+        effects += self._give_up_longer_turn()
         mask_effects = self._mask_if_agreed()
         return [*effects, *self._changed_notes(), *mask_effects]
 
@@ -170,6 +174,12 @@ class Agreement:
         best = max(later.values(), default=None)
         return tuple(sorted(peer for peer, joint in later.items() if joint == best))
 
+    @property
+    def span(self) -> int:
+        """The rounds of the turn to train: the fewest that a member of the proposed group names."""
+        spans = [self._span, *self._spans_of_others().values()]
+        return min((span for span in spans if span != ANY_SPAN), default=1)
+
     def waiting(self) -> Waiting:
         """Return for whom this peer waits, or would wait if it had finished training."""
         if self._open_sum is not None:
@@ -201,7 +211,7 @@ class Agreement:
                 awaited[peer] = Awaited.CATCHES_UP
             elif standing.ids_digest != ids_digest:
                 awaited[peer] = Awaited.AGREES
-            elif standing.ready is None:
+            elif standing.ready is None or standing.span > self.span:
                 awaited[peer] = Awaited.TRAINS
             elif standing.joint < self.joint:  # another model of the same round, which loses
                 awaited[peer] = Awaited.CATCHES_UP
@@ -228,22 +238,23 @@ class Agreement:
             case events.Received(peer, note):
                 return self._on_note(peer, note)
             case events.Holds(joint):
-                self._hold(joint)
+                self._hold(joint, ANY_SPAN)
             case events.TakesPart(does):
                 self._takes_part = does
             case events.Approved(approved):
                 self._approved = approved
-            case events.Offered(joint, ready, repeats):
+            case events.Offered(joint, ready, repeats, span):
                 assert self._offered is None, "the last update is neither summed nor given up"
                 self.joint = joint
+                self._span = span
                 self._offered = ready
                 self._update_repeats = repeats
                 self._makes_progress = True
-            case events.Summed(joint):
+            case events.Summed(joint, next_span):
                 if self._open_sum is not None:
                     self._summed = self._open_sum.mask.sum_digest
                     self._sitting_out.on_sum(self._open_sum.mask.members)
-                self._hold(joint)
+                self._hold(joint, next_span)
             case events.Failed(peers):
                 if self._open_sum is not None:
                     self._open_sum.blamed.update(self._open_sum.sessions.keys() & peers)
@@ -290,10 +301,11 @@ class Agreement:
         # The member is new or has restarted, so it has missed this peer's notes.
         return self._resend_notes(peer)
 
-    def _hold(self, joint: Joint) -> None:
+    def _hold(self, joint: Joint, span: int) -> None:
         """Adopt a joint model. The blame for a failed sum becomes final now."""
         self._count_failure()
         self.joint = joint
+        self._span = span
         self._offered = None
         self._open_sum = None
         self._proposals = {}
@@ -317,6 +329,30 @@ class Agreement:
             if peers := tuple(peer for peer in causes if causes[peer] is cause):
                 return self._give_up(cause, peers)
         return []
+
+    def _give_up_longer_turn(self) -> list[Effect]:
+        """Give up an unmasked update that has more rounds than a member of the group can have."""
+        if self._offered is None or self._open_sum is not None:
+            return []
+        limits = self._spans_of_others() | {self._me: self._offered.max_span}
+        shorter = {peer: span for peer, span in limits.items() if ANY_SPAN != span < self._span}
+        if not shorter:
+            return []
+        self._span = min(shorter.values())
+        if self._me in shorter:  # the shorter turn may not repeat; its own offer will tell
+            self._update_repeats = False
+        effects = self._give_up(Cause.SHORTER_TURN, tuple(sorted(shorter)))
+        self._propose()
+        return effects
+
+    def _spans_of_others(self) -> dict[str, int]:
+        """Return the spans of the proposed members that have this peer's joint model."""
+        standings = self._standings(self.proposed)
+        return {
+            peer: standing.span
+            for peer, standing in standings.items()
+            if standing.joint == self.joint
+        }
 
     def _why_failed(self, peer: str, current: _Sum) -> Cause | None:
         """Return why the slice of `peer` for this sum will not arrive; None if it still may."""
@@ -493,7 +529,9 @@ class Agreement:
             if member is None or not member.is_linked or not member.is_heard(self._now):
                 return None
             standing = member.standing
-            if standing is None or standing.ready is None or standing.joint != self.joint:
+            if standing is None or standing.ready is None:
+                return None
+            if (standing.joint, standing.span) != (self.joint, self._span):
                 return None
             ready_by_member[peer] = standing.ready
         not_idle = [peer for peer, ready in ready_by_member.items() if ready.counts]
@@ -505,6 +543,7 @@ class Agreement:
             sum_digest=_digest((self._run, self.joint, summands)),
             joint=self.joint,
             members=ready_by_member,
+            span=self._span,
         )
 
     def _begin(self, mask: MaskForGroup) -> list[Effect]:
@@ -553,6 +592,7 @@ class Agreement:
             sum_digest="" if mask is None else mask.sum_digest,
             has_masked=self._open_sum is not None,
             summed=self._summed,
+            span=self._span,
         )
         sent_before = self._last_sent
         terms_before, standing_before = sent_before

@@ -44,20 +44,23 @@ class Offered:
     """The learner has trained a new update of the model `joint`, and *offers* it for a sum.
 
     `ready` has the update's weight, and a new key for masking it. `repeats` is true if training
-    again would give the same update. The effect `MaskForGroup` or `GiveUp` follows, at once or
-    later.
+    again would give the same update. `span` is the number of rounds in the update. The effect
+    `MaskForGroup` or `GiveUp` follows, at once or later.
     """
 
     joint: Joint
     ready: Ready
     repeats: bool = False
+    span: int = 1
 
 
 @dataclass(frozen=True, slots=True)
 class Summed:
-    """The learner has added the sum to its model. The result is `joint`."""
+    """The learner has added the sum to its model. The result is `joint`. `next_span` is what the
+    sum's members plan for their next turn."""
 
     joint: Joint
+    next_span: int = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +173,7 @@ class MaskForGroup:
     - `sum_digest`: a digest of the group and its keys, which no other sum has.
     - `joint`: the model that the updates belong to.
     - `members`: each member's key and weight, sorted by id.
+    - `span`: the number of rounds in each of the updates.
 
     The caller must answer with `Summed` or `Failed`, unless the effect `GiveUp` comes first.
     """
@@ -177,6 +181,7 @@ class MaskForGroup:
     sum_digest: str
     joint: Joint
     members: Mapping[str, Ready]
+    span: int = 1
 
 
 class Cause(Enum):
@@ -191,6 +196,7 @@ class Cause(Enum):
     STALLED = "the data from {} did not arrive"
     GAVE_UP = "{} could not complete the sum"
     DISAGREED = "{} did not mask for the same group"
+    SHORTER_TURN = "{} needed a shorter turn"
     INVALID = "the sum was not valid"
 
 

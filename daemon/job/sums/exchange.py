@@ -24,7 +24,7 @@ from typing import ClassVar, TypeVar
 import trio
 
 from daemon.job.exchange.inbox import MODEL, Gathered
-from daemon.job.exchange.interface import Averaged, Mixer, NoPlan, Setup, Trained
+from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.outbox import Outbox
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import Note
@@ -32,6 +32,7 @@ from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 from daemon.job.sums import events
 from daemon.job.sums.driver import Driver
 from daemon.job.sums.events import Cause, MaskForGroup, Waiting
+from daemon.job.sums.planner import SumPlanner
 from daemon.job.sums.reporting import SumReporter
 from daemon.job.sums.transfers import SHARE, SLICE, Incoming, Served, all_reduce
 from daemon.storage.store import StoreFailed
@@ -67,7 +68,6 @@ class SumExchange:
     round. Each round calls `before_training`, trains, and calls `average`. `finish_run` comes last.
     """
 
-    planner = NoPlan()
     lockstep: ClassVar[bool] = True  # all members train the same round, and wait for each other
     is_all_or_nothing: ClassVar[bool] = True  # all members have the same model after each round
     # The only streams and notes that this exchange may send.
@@ -81,6 +81,7 @@ class SumExchange:
         self._local = setup.local
         self._job = setup.job
         self._driver = Driver(setup.local, run=setup.run, job=setup.job)
+        self.planner = SumPlanner(setup)
         self._reporter = SumReporter(setup.local, setup.run)
         # What other members can fetch: the shares and the slice, and the joint model.
         self._served = Served()
@@ -155,14 +156,15 @@ class SumExchange:
         return self._reporter.reason_of(waiting) if waiting.is_in_vain else ""
 
     async def before_training(self, number: int) -> bool:
-        """Begin round `number`. Always returns False: no algorithm of these jobs restarts when
-        members change.
+        """Begin the turn whose first round is `number`. Always returns False: no algorithm of these
+        jobs restarts when members change.
         """
         if (now := trio.current_time()) >= self._next_state_at:
             self._next_state_at = now + STATE_S
             self._local.send_state()
         self._driver.has_rounds = True
         self._driver.follow()
+        self.planner.begin(number, self._driver.agreement.span)
         return False
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
@@ -228,12 +230,13 @@ class SumExchange:
         ready = Ready(
             offered.key, float(weight), offered.exponents, offered.counts, round(trained.damping, 2)
         )
-        joint = Joint(
-            round=trained.round - 1, earlier=local.progress.position.earlier, digest=offered.digest
-        )
+        self.planner.on_steps(trained.local_s, is_idle=trained.is_idle)
+        ready = self.planner.with_times(ready, offered.max_span)
+        span = self.planner.turn.span
+        joint = Joint(trained.round - span, local.progress.position.earlier, offered.digest)
         self._reporter.sums.repeats = offered.repeats
         self._driver.follow()
-        self._driver.handle(events.Offered(joint, ready, repeats=bool(offered.repeats)))
+        self._driver.handle(events.Offered(joint, ready, repeats=bool(offered.repeats), span=span))
 
     async def _sum(self, trained: Trained, incoming: Incoming, offered: commands.SumOffered) -> str:
         """Agree on a group and run the sum, until the learner has the result or the agreement has
@@ -260,6 +263,7 @@ class SumExchange:
         if problem := self._close_approval(mask, repeats=bool(offered.repeats)):
             return problem
         incoming.on_group(mask)
+        masked_at = trio.current_time()
 
         # A `Term` describes one member's summand.
         group = tuple(
@@ -286,6 +290,7 @@ class SumExchange:
             return problem
         opening = commands.OpenSum(number)
         opened, _ = await self._call(opening, commands.SumOpened, incoming.take(SLICE))
+        self.planner.on_sum(trio.current_time() - masked_at)
         return opened.problem
 
     def _close_approval(self, mask: MaskForGroup, *, repeats: bool) -> str:
@@ -329,6 +334,7 @@ class SumExchange:
             idle_s=self._reporter.idle_s,
             early_s=driver.times.early_s(began),
             summed=others,
+            plan=self.planner.metrics(incoming.slowest()),
             damping=damping.agreed(ready.damping for ready in mask.members.values()),
         )
         self._local.progress.waits.add_wait(
@@ -340,7 +346,7 @@ class SumExchange:
         averaged = await mix(gathered, counts=True)
         self.on_model_replaced()
         joint = await self._describe(trained.round)
-        driver.handle(events.Summed(joint))
+        driver.handle(events.Summed(joint, self.planner.span_after(mask.members.values())))
         driver.follow()
         self._last_mask = mask
         self._delay_s = 0.0

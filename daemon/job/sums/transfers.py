@@ -50,6 +50,7 @@ SLICE = "slice"
 RETRY_S = 0.5  # the pause after a failed request
 # A transfer resumes after a lost link. After a longer loss it begins anew, at most this many times.
 MAX_STARTS = 3
+SLOWER = 2  # a member is the slowest if its slice is this many times as late as each other one
 
 
 def stream_of(kind: str, key: bytes) -> str:
@@ -110,7 +111,7 @@ class Served:
 
     def _put(self, mask: MaskForGroup, kind: str, peer: str, data: Buffer) -> None:
         stream = stream_of(kind, mask.members[peer].key)
-        round_of_sum = mask.joint.round + 1
+        round_of_sum = mask.joint.round + mask.span
         self._open[peer, stream] = Blob(
             version=round_of_sum, layout=mask.sum_digest, weight=0, data=data
         )
@@ -214,18 +215,27 @@ class Incoming:
         recognized by its late slice. `local_s` is the duration of this peer's local training.
         """
         shares = self._pieces[SHARE]
-        slices = self._pieces[SLICE]
         sending_s = {peer: share.ended_at - share.began_at for peer, share in shares.items()}
-        # No slice can exist before its shares have arrived. So measure each slice's delay from the
-        # time when this peer got its last share.
-        last_share_at = max(share.ended_at for share in shares.values())
-        late_s = {peer: max(0.0, piece.ended_at - last_share_at) for peer, piece in slices.items()}
-        for durations_s in (sending_s, late_s):
+        for durations_s in (sending_s, self._slice_delays_s()):
             limit_s = max_duration_s(durations_s.values(), local_s)
             slow_peers = sorted(peer for peer in durations_s if durations_s[peer] > limit_s)
             if slow_peers:
                 return tuple(slow_peers)
         return ()
+
+    def slowest(self) -> str | None:
+        """Return the member whose line has clearly limited a complete sum, if there is one. Its
+        slice is the last to arrive, whether it sends slowly or receives slowly."""
+        delays_s = self._slice_delays_s()
+        *others, last = sorted(delays_s, key=delays_s.__getitem__)
+        return last if others and SLOWER * delays_s[others[-1]] < delays_s[last] else None
+
+    def _slice_delays_s(self) -> dict[str, float]:
+        """Return how late each slice was. No slice can exist before its shares have arrived, so
+        this counts from the time when this peer got its last share."""
+        last_share_at = max(share.ended_at for share in self._pieces[SHARE].values())
+        slices = self._pieces[SLICE]
+        return {peer: max(0.0, piece.ended_at - last_share_at) for peer, piece in slices.items()}
 
     def close(self) -> None:
         for pieces in self._pieces.values():

@@ -52,7 +52,7 @@ from learner.job.defaults import (
     without_correction,
 )
 from learner.job.lengths import LENGTH_KEYS, WrittenLength
-from learner.job.plans import leaves_graph, may_have_plan
+from learner.job.plans import leaves_graph, may_plan_turns
 from learner.job.sections.plan import OUTER_RULE_SINCE
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
@@ -146,7 +146,7 @@ def has_plan(notices: Notices, posted: PostedJob) -> bool:
     if posted.job.plan.is_named:
         return True
     choice = choice_of(notices, posted)
-    return choice is not None and choice.plans and may_have_plan(posted.job)
+    return choice is not None and choice.plans and may_plan_turns(posted.job)
 
 
 class Defaults:
@@ -223,7 +223,7 @@ class Defaults:
         )
         # Scripts for the Flower framework get no plan. They are recognized by `uncorrected`, the
         # reason that a script gives if it cannot use scaffold.
-        wants_plan = wants_plan and may_have_plan(job) and traits.uncorrected != IS_FLOWER
+        wants_plan = wants_plan and may_plan_turns(job) and traits.uncorrected != IS_FLOWER
         return job, Choice(
             keys=open_settings,
             reason=reason[:MAX_REASON],

@@ -6,8 +6,10 @@ import pytest
 import torch
 from torch import nn
 
+from learner.job.plans import Turn
 from learner.protocol import messages, sums
 from learner.session.pauses import Pauses
+from learner.sums.repeats import longest_fresh_span, why_repeated
 from tests.learner.sums.members import add_up, but, ordinary, run_round, secure_job
 from tests.learner.test_fine_tuning import case, job_of  # noqa: F401
 from tests.tiny_bases import own_caches  # noqa: F401
@@ -259,3 +261,23 @@ def test_a_slice_that_does_not_end_with_zeros_fails_the_round(members):
 def test_an_ordinary_job_has_no_sums(members):
     (member,) = members(ordinary(secure_job()), 1)
     assert "needs privacy.secure_aggregation" in member.call(sums.OfferSum(1))[0].message.text
+
+
+def test_scaffold_keeps_its_correction_over_a_turn_of_several_rounds(members):
+    group = members(secure_job(algorithm={"name": "scaffold"}))
+    run_round(group, 1)
+    correction = group[0].algorithm.memory["correction"].clone()
+    group[0].train(9, turn=Turn(span=8))
+    assert correction.any()
+    assert group[0].algorithm.memory["correction"].equal(correction)
+
+
+@pytest.mark.parametrize(
+    ("records", "span"),
+    [(125, 100), (126, 1), (250, 1), (251, 2), (1000, 4), (1001, 8), (10**6, 100)],
+)
+def test_the_longest_turn_of_a_plan_does_not_repeat(records, span):
+    """A round draws 100 records. With 125, it repeats already."""
+    assert longest_fresh_span(records=records, drawn_each_round=100) == span
+    repeats = why_repeated(secure_job(), records=records, drawn=100 * span)
+    assert bool(repeats) == (records == 125)
