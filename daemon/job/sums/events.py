@@ -196,7 +196,7 @@ class Cause(Enum):
     STALLED = "the data from {} did not arrive"
     GAVE_UP = "{} could not complete the sum"
     DISAGREED = "{} did not mask for the same group"
-    SHORTER_TURN = "{} needed a shorter turn"
+    SHORTER_TURN = "{} took a shorter turn"
     INVALID = "the sum was not valid"
 
 

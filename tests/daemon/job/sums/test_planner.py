@@ -196,7 +196,7 @@ async def test_a_joiner_takes_the_turn_of_the_others_or_shortens_it(peers, optio
         assert first.spans[-2:] == [2 if lost else max_span(first.job)] * 2
         sums = first.peer.progress.sums
         assert sums.discarded == lost
-        assert sums.last_failure == ("d needed a shorter turn" if lost else "")
+        assert sums.last_failure == ("d took a shorter turn" if lost else "")
         assert not first.peer.saw("sum.failed")
         assert not late.peer.progress.sums.repeats
         assert float(first.peer.model()[0]) >= first.peer.progress.position.round * STEPS - 0.1
