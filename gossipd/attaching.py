@@ -19,7 +19,8 @@ from gossipd.script.hooks.optimizers import MOMENTUM_KEYS, Optimizers
 from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.laboratory.attachment import Laboratory
 from gossipd.script.metrics.comparison import write_metrics
-from gossipd.script.metrics.evaluations import Evaluations, Metrics, in_evaluation_mode
+from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
+from gossipd.script.metrics.evaluations import Evaluations, Metrics
 from gossipd.script.metrics.late_reports import LateReports
 from gossipd.script.model.agreement import frozen_hashes_of, optional_properties_of, properties_of
 from gossipd.script.model.unfreezing import TrainedModel

@@ -32,12 +32,8 @@ from gossipd.script.hooks.later_steps import claim_steps, watch_later_steps
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.hooks.step_hooks import listen_to_steps, runs_hooks, weakly
-from gossipd.script.metrics.evaluations import (
-    Evaluations,
-    LateEvaluations,
-    Metrics,
-    in_evaluation_mode,
-)
+from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
+from gossipd.script.metrics.evaluations import Evaluations, LateEvaluations, Metrics
 from gossipd.script.metrics.late_reports import LateReports
 from gossipd.script.model.late_edits import LateEdits
 from gossipd.script.model.unfreezing import TrainedModel

@@ -160,28 +160,33 @@ class Influence:
             neighbour_model = stacked([judged.message], algorithm.fragments.values)
             self._kept = peer, neighbour_model, judged.weight
 
-    def judge(self) -> Judged:
-        """Compare the model with and without the message that was kept."""
+    def judge(self, known: Evaluation | None = None) -> Judged:
+        """Compare the model with and without the message that was kept. `known` is the evaluation
+        of the current model, which spares a script one call of its `evaluate`."""
         kept = self._kept
         self._kept = None
         began = time.perf_counter()
         if kept is None:
             return Judged()
         peer, model, weight = kept
-        if (pair := self._losses_without_and_with(model, weight)) is None:
+        if (pair := self._losses_without_and_with(model, weight, known)) is None:
             return Judged()
         judged = self._verdicts.add(peer, *pair)
         return replace(judged, seconds=time.perf_counter() - began)
 
     def _losses_without_and_with(
-        self, model: Tensor, weight: float
+        self, model: Tensor, weight: float, known: Evaluation | None
     ) -> tuple[Losses, Losses] | None:
         """Compute the losses without and with a neighbour's `model`, float32 [1, …].
         To save memory, that tensor is overwritten.
         """
         trainer = self._algorithm.trainer
         ranges = self._algorithm.exchanged_ranges
-        if (with_it := self._evaluate()) is None:
+        if self._job.trains_script and known is not None:
+            with_it = self._script_losses(known)
+        else:
+            with_it = self._evaluate()
+        if with_it is None:
             return None
         # Remove the message from the trainer's model x, piece by piece and in place. Meanwhile
         # `model` holds the old x, from which it is restored.

@@ -474,7 +474,7 @@ class Session:
     def judge(self, command: messages.Judge, payload: Received) -> Answer:
         """Test whether the neighbour named by the last Mix helps or harms this peer's model."""
         was_joint = self._script is not None and self._script.is_joint
-        judged = self._influence.judge()
+        judged = self._influence.judge(self._model.evaluation)
         self._mark_joint(was_joint)  # the test has written to the model, and has put it back
         return judged, NO_PAYLOAD
 

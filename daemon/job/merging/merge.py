@@ -144,7 +144,7 @@ class MergeAtEnd:
             local.progress.results.merged = None
             return None
         merged["equal"] = one_model.is_reached
-        evaluation, _ = await self._learner.call(Evaluate(), Evaluated)
+        evaluation, _ = await self._learner.call(Evaluate(if_changed=True), Evaluated)
         is_equal = has_equal_partner or merged["equal"]
         return RoundResult(
             local.progress.position.round,

@@ -85,6 +85,22 @@ def is_capturing() -> bool:
 
 
 @contextlib.contextmanager
+def keeping_graph_outputs() -> Iterator[None]:
+    """Run compiled code eagerly during the block, if the compiler uses CUDA graphs.
+
+    With `mode="reduce-overhead"`, a compiled call after a backward pass begins a new *generation*,
+    which frees or overwrites the outputs of the last one (`can_start_new_generation` in
+    torch/_inductor/cudagraph_trees.py). The script may still read its step's loss.
+    """
+    torch = sys.modules["torch"]
+    if "torch._inductor.cudagraph_trees" in sys.modules and torch.cuda.is_initialized():
+        with torch.compiler.set_stance("force_eager"):
+            yield
+    else:
+        yield
+
+
+@contextlib.contextmanager
 def watching_calls(module: Any, on_call: OnCall) -> Iterator[None]:
     """During the block, pass the arguments of each call of a torch module to `on_call`. This misses
     calls from within a compiled graph."""

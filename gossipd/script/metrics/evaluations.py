@@ -18,12 +18,12 @@ import itertools
 import random
 import weakref
 from array import array
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.step_hooks import weak_method
+from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
 from gossipd.script.metrics.record_count import CountedMetrics, RecordCounter
-from gossipd.script.model.weights import modules_of
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Refused
 from gossipd.script.subclasses import plain
@@ -151,42 +151,6 @@ class LateEvaluations:
             )
         models = [model for reference in self._models if (model := reference()) is not None]
         return Evaluations(in_evaluation_mode(models, evaluate), models).answer()
-
-
-def in_evaluation_mode(model: Any, evaluate: Callable[[], Metrics]) -> Callable[[], Metrics]:
-    """Wrap `evaluate` so that it runs without gradients, with all modules in evaluation mode."""
-    if not (models := modules_of(model)):
-        return evaluate
-
-    def evaluate_modules() -> Metrics:
-        import torch
-
-        with _modes_kept(models), torch.no_grad():
-            for module in models:
-                module.eval()
-            metrics = evaluate()
-        for module in _with_children(models):
-            # After a forward pass, FSDP2 may keep the gathered weights and use them again.
-            if hasattr(module, "reshard"):
-                module.reshard()
-        return metrics
-
-    return evaluate_modules
-
-
-@contextlib.contextmanager
-def _modes_kept(models: list[Any]) -> Iterator[None]:
-    """After the block, restore the training or evaluation mode of each single module."""
-    modes = [(module, module.training) for module in _with_children(models)]
-    try:
-        yield
-    finally:
-        for module, training in modes:
-            module.training = training
-
-
-def _with_children(models: list[Any]) -> list[Any]:
-    return [module for model in models for module in model.modules()]
 
 
 def _is_array(value: Any) -> bool:
