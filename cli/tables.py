@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from gossipd.quantities import data_size
+from gossipd.quantities import MAX_FRACTION, data_size
 
 # Shown for a cell that is None.
 DASH = "–"
@@ -39,8 +39,11 @@ def pairs(items: Sequence[tuple[str, Any]]) -> str:
 
 
 def percent(value: float | None) -> str | None:
-    """A fraction as a percentage with one decimal."""
-    return None if value is None else f"{100 * value:.1f} %"
+    """A fraction as a percentage with one decimal. A value above 1 is shown as it is: a script may
+    report its accuracy on another scale."""
+    if value is None or value > MAX_FRACTION:
+        return number(value)
+    return f"{100 * value:.1f} %"
 
 
 def number(value: float | None, digits: int = 4) -> str | None:

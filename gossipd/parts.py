@@ -85,8 +85,14 @@ def split(
 
     from gossipd.splits import RULES, CannotSplit
 
-    if kind not in RULES:
-        raise ValueError(f"gossipd.split: {kind!r} is no kind of split; known: {', '.join(RULES)}")
+    if not isinstance(kind, str) or kind not in RULES:
+        known = ", ".join(RULES)
+        raise ValueError(f"gossipd.split: {kind!r:.60} is no kind of split; known: {known}")
+    if isinstance(labels, torch.utils.data.Dataset) and kind not in WITHOUT_CLASSES:
+        raise ValueError(
+            f"gossipd.split: the kind {kind} needs the records' classes, not the data set. Pass"
+            " dataset.targets, or [label for _, label in dataset]"
+        )
     if not (0 < alpha < math.inf and 0 <= gamma <= 1 and shards >= 1):
         raise ValueError("gossipd.split needs alpha > 0, gamma from 0 to 1, and shards ≥ 1")
     index, count = part()

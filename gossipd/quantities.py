@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from gossipd.api.metrics import ExchangePlan
 
+MAX_FRACTION = 1.001  # a mean of fractions may exceed 1 by rounding
+
 
 def counted(count: int, noun: str) -> str:
     """Write a count with its noun: '1 round', '3 rounds'."""

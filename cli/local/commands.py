@@ -29,6 +29,7 @@ def add_commands(commands: Any) -> None:
         "gossipd local job.toml --peers 4 --png accuracy.png",
         "gossipd local --peers 3 --set lr=0.03 train.py --data ./scans",
         "gossipd local --peers 8 --compare --uplink 100 train.py",
+        "gossipd local --compare --job job.toml train.py",
         "gossipd local --compare ~/my-env/bin/python train.py",
     ))  # fmt: skip
     local.set_defaults(run=_local)
@@ -62,6 +63,7 @@ def _add_local_flags(local: argparse.ArgumentParser) -> None:
     add("--peers", type=_count, help="number of daemons; default: one per part of the data, or"
         f" {SCRIPT_PEERS} for a script")  # fmt: skip
     add_set_flag(local)
+    add("--job", type=Path, dest="job_file", metavar="FILE", help="job file (TOML) for the script")
     add("--json", action="store_true", help="print one JSON object with the metrics of every round")
     add("--png", type=Path, help="write a picture of accuracy and loss over the rounds")
     add("--export", type=Path, metavar="DIR", help="write all models to this folder (safetensors)")
@@ -149,8 +151,10 @@ def _local(arguments: argparse.Namespace) -> int:
     from cli.local.run import run_local, script_job
 
     script = _script_of(arguments)
-    lacks_job_file = not _is_job_file(arguments.job)
-    job = script_job(arguments.peers or SCRIPT_PEERS) if lacks_job_file else job_of(arguments.job)
+    if _is_job_file(arguments.job):
+        job = job_of(arguments.job)
+    else:
+        job = script_job(arguments.peers or SCRIPT_PEERS, arguments.job_file)
     # --seeds and --uplink without --compare are mistakes, which `request_of` reports.
     if arguments.compare or arguments.seeds or arguments.uplink:
         from cli.local.comparison import request_of, run_comparison
@@ -161,7 +165,7 @@ def _local(arguments: argparse.Namespace) -> int:
         return run_comparison(request, as_json=arguments.json, png=arguments.png, limit_s=limit_s)
     return run_local(
         job,
-        source=str(arguments.job),
+        source=str(arguments.job_file or arguments.job),
         peers=arguments.peers,
         as_json=arguments.json,
         png=arguments.png,
@@ -194,6 +198,8 @@ def _script_of(arguments: argparse.Namespace) -> Script | None:
         if len(command) == 1:
             raise mistake(str(file), "lacks its script", f"write {file} train.py")
         return Script(command, arguments.set, is_shown=True)
+    if arguments.job_file is not None:
+        raise mistake("--job", f"{file} is the job file already", "name a script in its place")
     if not arguments.train.strip():
         if arguments.set:
             raise mistake("--set", "is for a training script", "change the job file instead")

@@ -25,6 +25,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from cli.arguments import job_of
 from cli.launcher.display import open_display
 from cli.launcher.watchdog import open_watchdog
 from cli.launcher.watching import watching
@@ -50,7 +51,7 @@ from gossipd.system.output import write_or_drop
 from learner.job.byzantine.attacks import parse_attack, why_cannot_act
 from learner.job.defaults import as_submitted
 from learner.job.edges import peer_names
-from learner.job.reading import job_from_table
+from learner.job.reading import job_from_table, read_table
 from learner.job.settings import Job
 from learner.schema import Problem, SchemaError
 
@@ -176,9 +177,18 @@ def run_local(
     return 0
 
 
-def script_job(peers: int) -> Job:
-    """Return the job for a script without a job file. It names no algorithm and no length, so the
-    script decides them as with `gossipd run`. Raises SchemaError."""
+def script_job(peers: int, file: Path | None = None) -> Job:
+    """Return the job for a script, with one part for each of `peers`, unless the job's `file` sets
+    the parts. Without a file, the script decides the algorithm and the length, as with `gossipd
+    run`. Raises SchemaError."""
+    if file is not None:
+        job = job_of(file)
+        if not job.trains_script:
+            hint = 'write model.name = "script"'
+            raise SchemaError([Problem(str(file), "model.name", "is a built-in model", hint)])
+        if "parts" in read_table(file).get("partition", {}):
+            return job
+        return dataclasses.replace(job, partition=dataclasses.replace(job.partition, parts=peers))
     table = {
         "model": {"name": "script"},
         "partition": {"parts": peers},

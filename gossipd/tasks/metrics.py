@@ -24,6 +24,7 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
+from gossipd.quantities import MAX_FRACTION
 from gossipd.tasks import Task, task_named
 from gossipd.tasks.intervals import ANY, POSITIVE, SHARE, Bounds
 
@@ -123,7 +124,7 @@ def form_of(name: str) -> Form:
 
 def shown(name: str, value: float, unit: str = "") -> str:
     """A figure's value for people. `unit` is that of the predicted column."""
-    if form_of(name) == "percent":
+    if form_of(name) == "percent" and value <= MAX_FRACTION:  # a script may have another scale
         return f"{100 * value:.1f} %"
     if form_of(name) == "unit":
         return f"{value:,.0f} {unit}".rstrip() if value >= 100 else f"{value:.3g} {unit}".rstrip()

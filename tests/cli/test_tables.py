@@ -42,6 +42,7 @@ def test_pairs_are_aligned_and_leave_out_missing_values():
     [
         (render.percent, 0.934, "93.4 %"),
         (render.percent, 1.0, "100.0 %"),
+        (render.percent, 98.25, "98.25"),
         (render.percent, None, None),
         (render.number, 0.123456, "0.1235"),
         (render.number, None, None),

@@ -121,6 +121,20 @@ def test_a_schedule_follows_the_run_also_after_a_late_start(learner, training):
     assert seen == [(done, 15) for done in range(9, 15)]
 
 
+def test_a_script_that_resumes_is_not_warned_of_the_steps_that_are_done(learner, training, capsys):
+    def train():
+        script = Counting(steps=6)
+        while not script.peer.finished:
+            script.train(1)
+
+    script = training(train)
+    learner.configure(local_steps=2, rounds=3)
+    learner.round(2)  # its first turn
+    learner.finish()
+    script.ended()
+    assert "the job ends after" not in capsys.readouterr().err
+
+
 def test_a_script_is_told_early_that_the_job_ends_before_its_plan(learner, training, capsys):
     def train():
         script = Counting(steps=100)

@@ -47,6 +47,8 @@ def test_labels_may_be_texts_or_a_column(monkeypatch):
     [
         (numpy.linspace(0, 1, 50), "dirichlet", "one class for each record"),
         ([0, 1, None, 1], "dirichlet", "none missing"),
+        (torch.utils.data.TensorDataset(LABELS, LABELS), "dirichlet", "not the data set. Pass"),
+        (torch.utils.data.TensorDataset(LABELS), LABELS.numpy(), "is no kind of split"),
         ([0, 1], "iid", "too few for 3 owners"),
         ([0, 1] * 9, "label-separated", "set the owners to at most 2"),
         ([0, 1] * 9, "Dirichlet", "known: iid, dirichlet"),

@@ -21,6 +21,7 @@ from array import array
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from gossipd.quantities import MAX_FRACTION
 from gossipd.script.hooks.step_hooks import weak_method
 from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
 from gossipd.script.metrics.record_count import CountedMetrics, RecordCounter
@@ -40,6 +41,10 @@ ARRAY_KEYS = ("outputs", "probabilities", "targets", "groups")
 # With more outputs than this (11 MB as JSON), only a sample of the records is sent.
 MAX_OUTPUTS = 1 << 21
 MIN_PROBABILITY = 1e-7  # a probability of 0 or 1 has no logit
+NO_FRACTION = (
+    "evaluate returns the accuracy {:.4g}, but gossipd's warnings and its count of records need a"
+    " fraction from 0 to 1: leave out the factor 100"
+)
 
 
 class Evaluations:
@@ -57,6 +62,7 @@ class Evaluations:
         # It estimates the number of records behind an accuracy, which is shared with other peers
         # only if that number reaches the threshold for small cells.
         self._record_counter = RecordCounter(models)
+        self._has_warned_of_scale = False
 
     def answer(self) -> dict[str, Any]:
         """Evaluate the current weights, and return the fields of the answer to the learner:
@@ -105,6 +111,9 @@ class Evaluations:
             )
             return {"figures": {}}
         answer: dict[str, Any] = {"figures": metrics}
+        if metrics.get("accuracy", 0.0) > MAX_FRACTION and not self._has_warned_of_scale:
+            self._has_warned_of_scale = True
+            say(NO_FRACTION.format(metrics["accuracy"]))
         if not arrays and "accuracy" in metrics:
             if isinstance(result, CountedMetrics):  # a Flower client reports the number itself
                 records = result.records

@@ -26,13 +26,16 @@ class EndWarnings:
         """A trainer's callback disables the warnings, because it stops the training itself."""
         self._is_enabled = is_enabled
 
-    def on_attached(self, wanted_steps: int, *, steps_left: int, is_by_clock: bool) -> None:
-        """Warn if the job may end before the steps that the script wants to take."""
+    def on_attached(
+        self, wanted_steps: int, *, run_steps: int, steps_left: int, is_by_clock: bool
+    ) -> None:
+        """Warn if the run may be shorter than the script has planned. A script that resumes has
+        planned for the whole run too, so its `wanted_steps` are compared with all `run_steps`."""
         if not self._is_enabled:
             return
         if is_by_clock:
             say(BY_CLOCK.format(wanted_steps))
-        elif wanted_steps > steps_left:
+        elif wanted_steps > run_steps:
             say(
                 f"the job ends after {steps_left} more steps, before this script's {wanted_steps}:"
                 " save the model when peer.finished is true"

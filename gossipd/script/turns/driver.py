@@ -268,6 +268,7 @@ class Turns:
         if wanted_steps and not self._peer.finished:
             self._end_warnings.on_attached(
                 wanted_steps,
+                run_steps=self._peer.steps,
                 steps_left=self._peer.steps - self.steps_done,
                 is_by_clock=self.steps.is_by_clock,
             )

@@ -14,6 +14,9 @@ import { TRAIN_LOSS } from "./script-record.js";
  * @property {number} at
  * @property {number | null} [round_s]
  * @property {number} [steps]
+ * @property {number | null} [mixed]
+ * @property {number | null} [merged]
+ * @property {string[] | null} [exchanged]
  * @property {number | null} [loss]
  * @property {number | null} [test_loss]
  * @property {number | null} [accuracy_after]
@@ -34,6 +37,8 @@ export class Rounds {
   readFor = "";
   lastRound = 0;
   addedRounds = 0;
+  /** Whether any of the rounds that were read has mixed in a partner's model. */
+  hasPartners = false;
 
   /** @param {Run} run */
   async update(run) {
@@ -48,6 +53,7 @@ export class Rounds {
         this.curves = new Map();
         this.timings = new Map();
         this.addedRounds = 0;
+        this.hasPartners = false;
         this.add(history);
       } else if (run.round > this.lastRound) {
         const params = { run: run.run, since: this.lastRound, limit: MAX_ROUNDS };
@@ -66,16 +72,20 @@ export class Rounds {
 
   /** @param {Round[]} history The last round is stored twice, and the later value counts. */
   add(history) {
+    this.hasPartners ||= history.some((stored) => Boolean(stored.mixed));
     for (const stored of history) {
       const { round, at, round_s, steps } = stored;
       if (!this.timings.has(round)) this.timings.set(round, { at, round_s, steps });
       /** @type {[string, number | null | undefined][]} */
-      const metrics = [
-        [TRAIN_LOSS, stored.loss],
-        ...Object.entries(stored.reported ?? {}),
-        ["accuracy", stored.accuracy_after],
-        ["loss", stored.test_loss],
-      ];
+      const metrics = [[TRAIN_LOSS, stored.loss]];
+      // A round without a partner, as around a restart, has scored this owner's own model.
+      if (isMixed(stored) || !this.hasPartners) {
+        metrics.push(
+          ...Object.entries(stored.reported ?? {}),
+          ["accuracy", stored.accuracy_after],
+          ["loss", stored.test_loss],
+        );
+      }
       for (const [name, value] of metrics) {
         if (value == null) continue;
         const curve = this.curves.get(name) ?? new Map();
@@ -107,6 +117,11 @@ export class Rounds {
     }
     return points;
   }
+}
+
+/** @param {Round} stored */
+function isMixed(stored) {
+  return stored.mixed !== 0 || stored.merged != null || Boolean(stored.exchanged?.length);
 }
 
 /**

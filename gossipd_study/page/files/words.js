@@ -1,6 +1,10 @@
 // Numbers, times and events as text.
 
-export const percent = (share) => (share == null ? "–" : `${(100 * share).toFixed(1)} %`);
+// A script may report its accuracy on another scale, which is shown as it is.
+export function percent(share) {
+  if (share == null) return "–";
+  return share > 1.001 ? share.toFixed(1) : `${(100 * share).toFixed(1)} %`;
+}
 
 export const clock = (at) => new Date(1000 * at).toLocaleTimeString();
 export const plural = (count, thing) => `${count} ${thing}${count === 1 ? "" : "s"}`;

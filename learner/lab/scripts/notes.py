@@ -23,6 +23,11 @@ ENDED_EARLY = (
     " after those loops has run. For equal steps, loop until peer.finished"
 )
 ALL_ENDED = "all owners' loops ended before the run, and the code after those loops has run"
+OWN_PARTS = (
+    "each client of Flower scores the model on the data that it chooses, usually its own part. That"
+    " favours `alone`, which never meets the others' data. For a fair comparison, let all clients"
+    " evaluate on one test set"
+)
 CUT_SHORT = "the run has the first owner's `steps`, and other owners plan more"
 
 
@@ -34,6 +39,9 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
     first = owners[0].proposal
     if len(owners) > 1 and not first.asked_for_part_at:
         notes.append(SAME_DATA)
+    is_flower_client = not first.has_single_steps
+    if len(owners) > 1 and kind == "local" and is_flower_client:
+        notes.append(OWN_PARTS)
     if all(owner.has_ended and owner.steps == owners[0].steps for owner in owners):
         notes.append(ALL_ENDED)
     elif any(owner.has_ended for owner in owners):

@@ -8,6 +8,7 @@ import torch
 from torch import nn
 
 from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
+from gossipd.script.metrics.evaluations import Evaluations
 from learner.protocol.messages import Evaluate, Judge, Mix, RunLocal
 
 
@@ -88,3 +89,9 @@ def test_judging_a_partner_does_not_evaluate_the_mixed_model_again(learner, scri
     learner.finish()
     running.ended()
     assert seen == [4.0, 8.0]
+
+
+def test_an_accuracy_in_per_cent_is_named_once(capsys):
+    evaluations = Evaluations(lambda: {"accuracy": 97.5})
+    assert evaluations.answer() == evaluations.answer() == {"figures": {"accuracy": 97.5}}
+    assert capsys.readouterr().err.count("a fraction from 0 to 1") == 1

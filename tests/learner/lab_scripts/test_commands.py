@@ -140,6 +140,19 @@ def test_only_the_first_installed_imports_are_shared(tmp_path):
     assert Script("train.py", directory=str(tmp_path)).leading_imports() == ("os.path", "math")
 
 
+def test_the_flag_job_gives_a_compared_script_its_job(script_file, tmp_path, capsys):
+    job = tmp_path / "job.toml"
+    job.write_text('algorithm = "dpsgd"\nmodel.name = "script"')
+    command = ["local", "--compare", "--json", "--job", str(job), str(script_file)]
+    assert gossipd.main(command) == 0
+    summary = json.loads(capsys.readouterr().out)
+    assert (summary["algorithm"], summary["peers"]) == ("dpsgd", 3)
+
+    job.write_text('model.name = "mlp"')
+    assert gossipd.main(command) != 0
+    assert 'write model.name = "script"' in capsys.readouterr().err
+
+
 def test_a_flower_app_is_compared_without_pooling(capsys):
     pytest.importorskip("flwr")
     app = Path(__file__).parents[3] / "examples" / "flower_app"
@@ -149,3 +162,4 @@ def test_a_flower_app_is_compared_without_pooling(capsys):
     assert ways["gossipd"] == pytest.approx(ways["fedavg"], rel=1e-4)
     assert ways["fedavg"] != ways["alone"]
     assert "cannot be pooled" in summary["failures"]["pooled"]
+    assert any("favours `alone`" in note for note in summary["notes"])
