@@ -23,7 +23,9 @@ from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
 from gossipd.script.metrics.evaluations import Evaluations, Metrics
 from gossipd.script.metrics.late_reports import LateReports
 from gossipd.script.model.agreement import frozen_hashes_of, optional_properties_of, properties_of
+from gossipd.script.model.names import short_list
 from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.model.untrained import untrained_hashes
 from gossipd.script.optimization.momentum import has_nesterov_momentum
 from gossipd.script.optimization.optimizer_state import weight_states
 from gossipd.script.processes.process_peers import (
@@ -45,6 +47,11 @@ from gossipd.script.runs.run_length import IS_FLOWER, JobFitter, JobTable
 from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.handshake import Hello, to_properties
+
+PERSONAL = (
+    "these tensors are personal: {}. The daemon's checkpoints and exports lack them, so save them"
+    " in your script"
+)
 
 
 def attach(
@@ -116,7 +123,8 @@ def attach(
     tensors to the exchange, and `personal` declares that they may differ between owners. Each is a
     list of modules (such as a loss with weights), parameters, or names in the model
     ("*moving_mean"), and must be the same at all peers. A shared module outside the model is
-    attached as in `[model, module]`.
+    attached as in `[model, module]`. A personal part of the model, such as `model.head` or
+    "*.bn*", is never sent, corrected, overwritten or exported, and may differ in shape.
 
     With torch.distributed, every process calls this after its model was wrapped.
 
@@ -126,11 +134,13 @@ def attach(
     ranks = current_ranks()
     trained = TrainedModel(model, ranks, shared=shared, personal=personal)
     if privately is not None:
-        _refuse_shared_tensors(trained, model)
+        _refuse_tensors_without_noise(trained, model)
     optimizers = None if optimizer is None else Optimizers(optimizer)
     if alone or is_alone():
         return _peer_without_daemon(trained, ranks, optimizers, steps, evaluate)
 
+    if ranks.is_first and (personal_names := trained.personal_in_model()):
+        say(PERSONAL.format(short_list(personal_names)))
     # `request` asks the daemon for the script's run. If the run is new, `fitter` fits its template.
     target = locate(data_dir=data_dir)
     passes_samples = samples > 1  # the default 1 means that the number is not known
@@ -161,6 +171,7 @@ def attach(
         whole_turns=whole_turns,
         why_turns_uncorrected=IS_FLOWER if correction is None else correction.why_uncorrected,
         privately=privately,
+        untrained=untrained_hashes(trained),
     )
 
     # Creating the `Peer` connects it, and waits for the first turn.
@@ -186,9 +197,14 @@ def attach(
     return peer
 
 
-def _refuse_shared_tensors(trained: TrainedModel, model: Any) -> None:
+def _refuse_tensors_without_noise(trained: TrainedModel, model: Any) -> None:
     if trained.declared.model is not model or trained.declared.shared():
         raise Refused("`shared` tensors would get no noise: in a private script, leave it out")
+    if names := trained.personal_in_model():
+        raise Refused(
+            f"{names[0]} cannot be personal in a private script: gossipd checks only exchanged"
+            " tensors for changes without noise. Leave it out of `personal`"
+        )
 
 
 def _replace_earlier_peer(target: Target, request: RunRequest) -> PeerKey:
@@ -242,6 +258,7 @@ class _Script:
     # With `whole_turns`: why the gradients cannot be corrected by SCAFFOLD, or ''.
     why_turns_uncorrected: str
     privately: PrivateTraining | None
+    untrained: tuple[str, ...]  # as they were at the call of `attach`
 
     def connect(self, target: Target) -> Attachment:
         """Attach to the daemon's learner. Raises NotRunning or Refused."""
@@ -296,6 +313,9 @@ class _Script:
         # `shared` and `personal` tensors change, so they do not count as frozen.
         changing = trained.declared.shared() | trained.declared.personal()
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
+        optional_properties = optional_properties_of(model, self.tokenizer)
+        if trained.personal_in_model():  # a personal head may have its owner's own classes
+            optional_properties.pop("id2label", None)
         return Hello(
             pid=os.getpid(),
             processes=self.ranks.count,
@@ -303,8 +323,9 @@ class _Script:
             buffers=trained.weights.buffers,
             state_extras=trained.weights.state_extras,
             properties=to_properties(properties),
-            optional_properties=to_properties(optional_properties_of(model, self.tokenizer)),
+            optional_properties=to_properties(optional_properties),
             frozen_hashes=tuple(frozen_hashes_of(model, self.ranks, excluded=changing)),
+            untrained_hashes=self.untrained,
             has_grown=trained.has_grown_before,
             are_new_layers_untrained=trained.are_new_layers_untrained,
             has_stepped=trained.has_stepped,

@@ -33,7 +33,7 @@ from learner.model import checkpoint, model_file, networks
 from learner.model.checkpoint import Checkpoint
 from learner.model.origin import origin
 from learner.questions import SavedModel
-from learner.script.shared_model import NamedTensors, SharedModel, stored_layout
+from learner.script.shared_model import NamedTensors, stored_layout
 from learner.session.figures import figures_of, last_chosen_on, why_not_chosen
 from learner.session.files import meaning_of
 from learner.training.evaluation import evaluate, scored, scoring_of
@@ -175,6 +175,4 @@ def _script_model(folder: Path, saved: Checkpoint) -> nn.Module:
     """The tensors of a training script under its own names. Raises LearnerError."""
     if (layout := stored_layout(folder)) is None or layout.dimension != saved.tensors["x"].shape[1]:
         raise LearnerError("checkpoint", f"{folder} does not have the layout of the script's model")
-    shared = SharedModel(layout, has_delay=False)
-    shared.x.copy_(saved.tensors["x"])
-    return NamedTensors(shared)
+    return NamedTensors(layout, saved.tensors["x"][0].clone())

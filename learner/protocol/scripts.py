@@ -37,3 +37,5 @@ class ScriptTold:
     is_attached: bool = False
     optimizer: dict[str, str] = field(default_factory=dict)  # the settings of its optimizers
     has_ended: bool = False  # whether the last script has ended its training
+    untrained_hashes: tuple[str, ...] = ()  # see `gossipd.script.model.untrained`
+    buffers: tuple[str, ...] = ()  # the names of the buffers that are exchanged

@@ -100,10 +100,13 @@ class NamedTensors(nn.Module):
     names, which is enough for exports and imports.
     """
 
-    def __init__(self, shared: SharedModel) -> None:
+    def __init__(self, layout: Layout, vector: Tensor) -> None:
+        """`vector` has the exchanged values, float32 [d]."""
         super().__init__()
-        layout = shared.layout
-        exchanged = dict(zip(layout.names, layout.parts(shared.x[0]), strict=True))
+        exchanged = dict(zip(layout.names, layout.parts(vector), strict=True))
+        for name, dtype in layout.rest.get("integers", {}).items():
+            if name in exchanged:  # a job may keep its buffers out of the vector
+                exchanged[name] = exchanged[name].round().to(getattr(torch, dtype))
         # `layout.rest` has the state_dict's other entries, the *extras*. `tied` maps each further
         # name of a tied weight to its exchanged name. `constants` are not exchanged at all.
         tied = layout.rest.get("tied", {})

@@ -43,6 +43,7 @@ from learner.job.plans import UNPLANNED
 from learner.job.settings import Job
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
+from learner.protocol.scripts import ScriptTold
 from learner.script.answers import evaluation_of, finite_metrics
 from learner.script.attachment import NOT_FINITE, AttachedScript
 from learner.script.by_clock import Scaling, TurnClock
@@ -176,10 +177,14 @@ class ScriptTrainer:
         """Whether the script has given `attach` a function that evaluates."""
         return self._script.hello.evaluates
 
-    @property
-    def optimizer_settings(self) -> dict[str, str]:
-        """The settings of the script's optimizers when it attached."""
-        return self._script.hello.optimizer
+    def describe(self) -> ScriptTold:
+        """Tell the daemon about the script, or about the last one while none is attached."""
+        is_attached = self.has_script()
+        hello = self._script.hello
+        buffers = tuple(self.layout.names[self.layout.parameters :])
+        return ScriptTold(
+            is_attached, hello.optimizer, self.has_ended, hello.untrained_hashes, buffers
+        )
 
     def _reset_guard(self) -> None:
         self._checked_norm = None
@@ -656,7 +661,7 @@ class ScriptTrainer:
 
     def module(self) -> nn.Module:
         """The model's tensors under the script's names."""
-        return NamedTensors(self.model.memory)
+        return NamedTensors(self.layout, self.x[0])
 
     def evaluate(self, data: Dataset, *, keeps: bool = False) -> list[Evaluation]:
         """What the script's `evaluate` returns for the current model; empty without a script.

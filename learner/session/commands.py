@@ -534,11 +534,7 @@ class Session:
         if self._script is None:
             return messages.ScriptTold(), NO_PAYLOAD
         if not command.word:
-            script = self._script
-            reply = messages.ScriptTold(
-                script.has_script(), script.optimizer_settings, script.has_ended
-            )
-            return reply, NO_PAYLOAD
+            return self._script.describe(), NO_PAYLOAD
         self._script.tell(command.word, command.reason)
         return messages.ScriptTold(), NO_PAYLOAD
 

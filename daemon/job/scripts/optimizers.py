@@ -59,6 +59,8 @@ class OptimizerCheck:
         self._run = posted.run
         self._signer = posted.brief()["author"]
         self._is_private = posted.job.privacy.active
+        self.script = ScriptTold()
+        """The learner's last description of the script, which other checks read too."""
         self._own: Settings | None = None  # None while no script is attached
         self._asked_at = -math.inf
         # The inputs of the last comparison: this script's settings, and the notices' change count.
@@ -77,6 +79,7 @@ class OptimizerCheck:
             self._asked_at = trio.current_time()
             # An empty instruction asks for nothing. The reply has the settings of the optimizer.
             reply, _ = await self._learner.call(TellScript(""), ScriptTold)
+            self.script = reply
             self._own = comparable(reply.optimizer) if reply.is_attached else None
         inputs = (self._own, self._notices.version(OPTIMIZER.name))
         if inputs != self._compared:
@@ -86,7 +89,7 @@ class OptimizerCheck:
 
     def _compare(self, own: Settings) -> str:
         me = self._local.overlay.my_id
-        leader = self._leader()
+        leader = self.leader()
         by_member = {
             peer: comparable(settings)
             for peer, settings in self._notices.read(OPTIMIZER, self._run).items()
@@ -106,7 +109,7 @@ class OptimizerCheck:
             return ""
         return in_words(differences_by_name, self._name_of(leader), reference)
 
-    def _leader(self) -> str:
+    def leader(self) -> str:
         """Return the leader's id.
 
         In a network without certificates, a job has no signer. The leader is then found as the only

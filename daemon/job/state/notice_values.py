@@ -106,6 +106,17 @@ class Scores(msgspec.Struct, frozen=True):
     metrics: Annotated[dict[MetricName, float], msgspec.Meta(max_length=MAX_SCORES)]
 
 
+class Untrained(msgspec.Struct, frozen=True):
+    """A member's tensors that are not trained (`daemon.job.scripts.untrained`).
+
+    - `hashes`: their hashes, from the member with which the others compare;
+    - `differing`: from any other member, the names of the tensors in which it differs.
+    """
+
+    hashes: tuple[str, ...] = ()
+    differing: tuple[str, ...] = ()
+
+
 def _decode_pace(text: str) -> Pace:
     if (pace := Pace.read(text)) is None:
         raise ValueError("no possible pace")

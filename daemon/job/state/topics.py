@@ -104,6 +104,11 @@ SCRIPT = _declare("script", TEXT)
 STARTING = "starting"  # its text while a script of `gossipd run` has not found its run yet
 # The settings of the leader's optimizer, or those in which a member's differs from it.
 OPTIMIZER = _declare("optimizer", values.json_codec(dict[str, str]), reveals_metrics=True)
+# The hashes of the tensors that the leader's script does not train, or the names of those in which
+# a member's script differs.
+UNTRAINED = _declare(
+    "untrained", values.json_codec(values.Untrained), is_stored=True, reveals_metrics=True
+)
 # The network's signing key, encrypted for the deputies, and a deputy's confirmation that it has the
 # key.
 DEPUTIES = _declare("deputies", values.SEALED_KEYS, is_stored=True)

@@ -45,6 +45,7 @@ from daemon.job.round.work import Work
 from daemon.job.scripts.last_complete import LastComplete
 from daemon.job.scripts.optimizers import ASK_S, OptimizerCheck
 from daemon.job.scripts.owners import RunOwners
+from daemon.job.scripts.untrained import UntrainedCheck
 from daemon.job.state.messages import TrainState
 from daemon.job.state.round_result import RoundResult
 from daemon.job.training import preparation
@@ -110,6 +111,7 @@ class Loop:
         final_models: FinalModels,
         owners: RunOwners,
         optimizers: OptimizerCheck,
+        untrained: UntrainedCheck,
         round_lock: trio.Lock,
     ) -> None:
         """`round_lock` is held during each round and during the merge."""
@@ -127,6 +129,7 @@ class Loop:
         self._checkpoints = checkpoints
         self._ledger = ledger  # reserves and counts the budget of differential privacy
         self._optimizers = optimizers
+        self._untrained = untrained
         self._round_lock = round_lock
         self._stage = start.stage
         # A callback that shows in the status that the learner waits for a training script.
@@ -322,7 +325,7 @@ class Loop:
         while True:
             # Await these two before the checks. With an await between the checks and the wait
             # below, a change could be missed.
-            await self._compare_optimizers()
+            await self._compare_scripts()
             privacy_problem = await self._ledger.unsure()
             ready_count = local.trainers.count_ready() if peers_needed > 1 else 1
             # A wait for a pause, for sites or for more peers can be long. Evaluate the model once
@@ -429,13 +432,14 @@ class Loop:
             if other is not None:
                 await self._work.warn("layers", OTHER_LAYERS.format(local.name_of(other)))
 
-    async def _compare_optimizers(self) -> None:
+    async def _compare_scripts(self) -> None:
         if not self._job.trains_script:
             return
         if warning := await self._optimizers.warning():
             await self._work.warn(OPTIMIZERS, warning)
         else:
             self._monitors.end_warning(OPTIMIZERS)
+        await self._untrained.compare(self._optimizers.script, self._optimizers.leader())
 
     async def _warn_of_plan(self) -> None:
         """Warn while a member disturbs the plan."""
@@ -487,6 +491,7 @@ class Loop:
                 raise
             await self._work.await_script(self._show_missing_script)
             self._optimizers.on_new_script()
+            self._untrained.on_new_script()
             self._monitors.end_warning(OPTIMIZERS)  # so that the new script gets the warning too
             # Another script may use other settings for differential privacy.
             self._ledger.reschedule()

@@ -41,6 +41,7 @@ from daemon.job.round.paces import Paces
 from daemon.job.round.stalls import WatchedLearner
 from daemon.job.scripts.optimizers import OptimizerCheck
 from daemon.job.scripts.owners import RunOwners
+from daemon.job.scripts.untrained import UntrainedCheck
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.sums.transfers import SHARE
 from daemon.job.training.bootstrap import (
@@ -169,6 +170,7 @@ class Run:
             final_models=final_models,
             owners=self._owners,
             optimizers=OptimizerCheck(local, watched, notices, start.posted),
+            untrained=UntrainedCheck(local, watched, notices, start.posted),
             round_lock=self._round_lock,
         )
 

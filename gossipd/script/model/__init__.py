@@ -3,7 +3,7 @@
 Start reading at `tensors`, which copies a torch model to the vector and back. The subjects are:
 - copying: `weights`, `tensors`, `arrays`, `names`, `buckets`;
 - which tensors are exchanged: `declarations`, `unfreezing`;
-- what peers compare instead: `agreement`, `frozen`, `meaning`;
+- what peers compare instead: `agreement`, `frozen`, `meaning`, `untrained`;
 - warnings of changes that are not exchanged: `unshared`, `late_edits`.
 
 A *property* is a named list of strings that must be equal at all peers. A script can declare a

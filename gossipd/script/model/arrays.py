@@ -7,7 +7,7 @@ dictionary: `Peer.step` reads the current arrays from it, and puts new arrays in
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Container, Iterator, MutableMapping
 from typing import Any
 
 import numpy as np
@@ -21,8 +21,11 @@ Vector = np.ndarray[Any, np.dtype[np.float32]]
 class Arrays:
     """Implements `gossipd.script.model.tensors.Weights`, which documents the methods."""
 
-    def __init__(self, arrays: MutableMapping[str, Any]) -> None:
-        for name, value in arrays.items():
+    def __init__(self, arrays: MutableMapping[str, Any], personal: Container[int] = ()) -> None:
+        """`personal` has the ids of the arrays that are not exchanged."""
+        self._names = [name for name, value in arrays.items() if id(value) not in personal]
+        for name in self._names:
+            value = arrays[name]
             dtype = getattr(value, "dtype", None)
             if dtype is None:
                 raise Refused(
@@ -33,7 +36,6 @@ class Arrays:
             if np.asarray(value).dtype.kind not in "fV":
                 raise Refused(f"{name} is {dtype}; only floating-point arrays can be averaged")
         self._arrays = arrays
-        self._names = list(arrays)
         self.parameters = [(name, np.shape(arrays[name])) for name in self._names]
         self.buffers: Shapes = []
         self.state_extras: StateExtras = {}

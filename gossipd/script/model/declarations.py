@@ -6,15 +6,20 @@ as shared, and one module as personal. Each such pattern, module or tensor is an
 By default, only trained weights and buffers are exchanged. gossipd never adds a tensor by itself,
 for two reasons. The tensor may be meant to stay with its owner, and peers of all releases must
 exchange the same tensors for the same script.
+
+So a shared entry with weights or statistics adds none of its other tensors, such as BatchNorm's
+counter. Only an entry that has nothing else makes its integers, its buffers outside the state_dict
+and its plain attributes part of the exchange. These are the *fixed* tensors.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.model.names import unwrapped_name
+from gossipd.script.model.tensors import MAX_INTEGER, Roles, averaged_buffers
 from gossipd.script.model.weights import modules_of
 from gossipd.script.protocol import Refused
 
@@ -33,7 +38,15 @@ class Declarations:
         self._original_model = model
         shared = _entries("shared", shared)
         self._personal = _entries("personal", personal)
+        # "*.bn*" also means a layer "bn1" that lies directly in the model.
+        self._personal += [
+            entry[2:]
+            for entry in self._personal
+            if isinstance(entry, str) and entry.startswith("*.") and self._tensors_of([entry[2:]])
+        ]
         for pattern in (entry for entry in (*shared, *self._personal) if isinstance(entry, str)):
+            if pattern.startswith("*.") and pattern[2:] in self._personal:
+                continue
             if not self._tensors_of([pattern]):
                 raise Refused(
                     f"no tensor of the model has the name {pattern!r}; use a name of its"
@@ -60,27 +73,55 @@ class Declarations:
         """Return the personal tensors, by `id()`."""
         return self._tensors_of(self._personal)
 
-    def check(self, exchanged: Iterable[Tensor]) -> None:
-        """Raise Refused if a personal tensor is among the `exchanged` tensors, or if a shared entry
-        has no tensor among them.
-        """
-        exchanged_ids = set(map(id, exchanged))
+    def roles(self) -> Roles:
+        """Return the ids of the declared tensors. Raises Refused if the entries contradict."""
+        shared = self.shared()
         personal = self.personal()
         for name, tensor in named_tensors(self.model) if personal else ():
-            if id(tensor) in personal and id(tensor) in exchanged_ids:
-                raise Refused(
-                    f"{name} cannot be personal: the trained weights and buffers of an attached"
-                    " model are exchanged. Attach only the modules that all owners share, and list"
-                    " only the others as personal"
-                )
+            if id(tensor) in personal and id(tensor) in shared:
+                raise Refused(f"{name} cannot be personal and shared; list it once")
+        self._refuse_half_personal_ties(personal)
+        return Roles(shared.keys(), self._fixed_ids(), personal.keys())
+
+    def check(self, exchanged: Iterable[Tensor]) -> None:
+        """Raise Refused if a shared entry has no tensor among the `exchanged` tensors."""
+        exchanged_ids = set(map(id, exchanged))
         for entry in self._shared:
             if not exchanged_ids & self._tensors_of([entry]).keys():
                 description = entry if isinstance(entry, str) else f"this {type(entry).__name__}"
                 raise Refused(
-                    f"{description} cannot be shared: only floating-point parameters and finite"
-                    " buffers in the model's state_dict() can be averaged. Make it one, or call it"
-                    " personal"
+                    f"{description} cannot be shared: it needs a dense tensor of finite numbers, or"
+                    f" of integers up to {MAX_INTEGER:,}. Give it the same values at all owners, or"
+                    " call it personal"
                 )
+
+    def _fixed_ids(self) -> set[int]:
+        if not self._shared:
+            return set()
+        averaged = {
+            id(tensor)
+            for root in filter(_is_module, modules_of(self.model))
+            for _, tensor in (*root.named_parameters(), *averaged_buffers(root))
+            if tensor.is_floating_point()
+        }
+        ids_by_entry = [self._tensors_of([entry]).keys() for entry in self._shared]
+        return {number for ids in ids_by_entry if averaged.isdisjoint(ids) for number in ids}
+
+    def _refuse_half_personal_ties(self, personal: Container[int]) -> None:
+        """Raise Refused if a personal module has a trained weight that another layer uses too. That
+        layer would silently leave the exchange."""
+        modules = list(filter(_is_module, self._personal))
+        own_layers = {id(layer) for module in modules for layer in module.modules()}
+        named_directly = self._tensors_of([e for e in self._personal if not _is_module(e)])
+        for root in filter(_is_module, modules_of(self.model) if modules else ()):
+            for path, layer in root.named_modules():
+                for name, weight in layer.named_parameters(prefix=path, recurse=False):
+                    is_by_tie = id(layer) not in own_layers and id(weight) not in named_directly
+                    if weight.requires_grad and id(weight) in personal and is_by_tie:
+                        raise Refused(
+                            f"{unwrapped_name(root, name)} is tied to a personal layer. List both"
+                            " layers as personal, or untie them"
+                        )
 
     def _is_trained(self, entry: Any) -> bool:
         return any(tensor.requires_grad for tensor in self._tensors_of([entry]).values())
@@ -118,6 +159,16 @@ def named_tensors(model: Any) -> Iterator[tuple[str, Tensor]]:
                 is_state = isinstance(value, Tensor) and value.grad_fn is None
                 if is_state and not any(hasattr(layer, name + suffix) for suffix in COMPUTED_FROM):
                     yield unwrapped_name(root, f"{path}.{name}".lstrip(".")), value
+
+
+def metric_ids(model: Any) -> set[int]:
+    """Return the ids of the running sums of torchmetrics in a module. They are no part of it."""
+    metrics = [
+        layer
+        for layer in model.modules()
+        if any(base.__module__.startswith("torchmetrics.") for base in type(layer).__mro__)
+    ]
+    return {id(tensor) for _, tensor in named_tensors(metrics)}
 
 
 def _is_module(entry: Any) -> bool:

@@ -7,7 +7,7 @@ a model may have a layer of its own with the name `module`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from gossipd.script.protocol import Refused
@@ -25,6 +25,7 @@ INNER_ATTRIBUTES = {
     "FullyShardedDataParallel": "_fsdp_wrapped_module",
     "ActivationWrapper": "_checkpoint_wrapped_module",
 }
+MAX_LISTED = 4  # names in a message
 WRAPPING_PACKAGES = ("torch", "deepspeed", "apex")
 WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER_ATTRIBUTES.values()))
 
@@ -67,6 +68,12 @@ def _inner_attribute(module: object) -> str | None:
         ):
             return INNER_ATTRIBUTES[base_class.__name__]
     return None
+
+
+def short_list(names: Sequence[str]) -> str:
+    """List some names in a sentence: 'a, b, c, d and 2 more'."""
+    omitted = len(names) - MAX_LISTED
+    return ", ".join(names[:MAX_LISTED]) + (f" and {omitted} more" if omitted > 0 else "")
 
 
 def compared_name(name: str) -> str:

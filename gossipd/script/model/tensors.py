@@ -19,6 +19,7 @@ from __future__ import annotations
 import math
 import warnings
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from gossipd.script.model.buckets import MAX_VALUES, Bucket, batches, norms, on_host, pieces
@@ -34,10 +35,11 @@ if TYPE_CHECKING:
 
 Shapes = list[tuple[str, tuple[int, ...]]]
 StateExtras = dict[str, dict[str, Any]]
-"""What a state_dict has besides the exchanged tensors. It has two keys:
+"""What a state_dict has besides the exchanged tensors. It has these keys:
 - `tied`: maps each further name of a tied tensor to the tensor's first name;
 - `constants`: the dtype and the values of each small buffer that is not exchanged, such as
-  BatchNorm's counters.
+  BatchNorm's counters;
+- `integers`, if there are any: the dtype of each exchanged tensor that has no floats.
 """
 Ranges = Sequence[tuple[int, int]]
 """Parts of the vector as pairs (start, stop), where stop is excluded."""
@@ -50,6 +52,20 @@ ORDINARY_DTYPES = (
 )
 # The last bits of a float32 that may depend on the order in which a peer has averaged.
 NOISY_BITS = 6
+# Up to here, a float32 mean of equal integers rounds to that integer in spite of its noisy bits.
+MAX_INTEGER = 1 << 20
+
+
+@dataclass(frozen=True)
+class Roles:
+    """The ids of the tensors that a script has declared (`gossipd.script.model.declarations`)."""
+
+    shared: Container[int] = ()  # the frozen parameters among them are exchanged as buffers
+    fixed: Container[int] = ()  # further tensors that are exchanged as buffers
+    personal: Container[int] = ()  # never exchanged
+
+
+UNDECLARED = Roles()
 
 
 class Weights(Protocol):
@@ -101,10 +117,9 @@ class Tensors:
         model: torch.nn.Module | Mapping[str, torch.Tensor],
         ranks: Ranks,
         say: Say = warnings.warn,
-        shared: Container[int] = (),
+        roles: Roles = UNDECLARED,
     ) -> None:
-        """`say` prints a warning about a tensor that is not exchanged. `shared` has the ids of
-        frozen parameters that are exchanged too; they are treated as buffers. Raises Refused if the
+        """`say` prints a warning about a tensor that is not exchanged. Raises Refused if the
         tensors cannot be averaged.
         """
         self._ranks = ranks
@@ -112,19 +127,28 @@ class Tensors:
         self._model = model
         self._reported: set[str] = set()  # the names of the tensors with a printed warning
         self._paths: dict[str, list[str]] = {}  # by name, the attributes that lead to a tensor
+        self._attributes: dict[str, str] = {}  # the same for plain attributes, as a dotted path
         if isinstance(model, Mapping):
-            self._parameters = dict(model)
+            self._parameters = dict(_without(model.items(), roles.personal))
             self._buffers = {}
             self.state_extras = {}
             ranks.check(self._parameters.values())
         else:
             _refuse_without_values(model)
-            self._parameters = by_unwrapped_name(model, _trained_parameters(model))
+            trained = _without(_trained_parameters(model), roles.personal)
+            self._parameters = by_unwrapped_name(model, trained)
             ranks.check(self._parameters.values())
-            self._buffers = by_unwrapped_name(
-                model, [*_averaged_buffers(model), *_shared_frozen_parameters(model, shared)]
-            )
-            self.state_extras = _state_extras(model, {**self._parameters, **self._buffers})
+            attributes = _fixed(_plain_attributes(model), roles.fixed)
+            self._attributes = {unwrapped_name(model, path): path for path, _ in attributes}
+            buffers = [
+                *_without(averaged_buffers(model), roles.personal),
+                *_shared_frozen_parameters(model, roles.shared),
+                *_fixed([*model.named_parameters(), *model.named_buffers()], roles.fixed),
+                *attributes,
+            ]
+            self._buffers = by_unwrapped_name(model, buffers)
+            exchanged = {**self._parameters, **self._buffers}
+            self.state_extras = _state_extras(model, exchanged, roles.personal)
             self._find_paths(model)
             # The names of all buffers so far, to notice buffers that the script adds later.
             self._seen_buffers = {name for name, _ in model.named_buffers()}
@@ -136,8 +160,8 @@ class Tensors:
             raise Refused(f"{not_float[0]} is {dtype}; only floating-point tensors can be averaged")
         if not any(tensor.numel() for tensor in self._parameters.values()):
             raise Refused(
-                "the model has no trainable tensors: every parameter has requires_grad = False;"
-                " attach after the layers that you train were added"
+                "the model has no trainable tensors: every parameter has requires_grad = False, or"
+                " is personal; attach after the layers that you train were added"
             )
         self.parameters = [(name, tuple(tensor.shape)) for name, tensor in self._parameters.items()]
         self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
@@ -203,7 +227,7 @@ class Tensors:
         tensors = self._current_parameters() if parameters else []
         if buffers:
             tensors += self._current_buffers()
-        parts = [local_shard(tensor) for tensor in tensors]
+        parts = [local_shard(tensor) for tensor in tensors if tensor.is_floating_point()]
         # A finite norm proves that all values are finite, and needs no memory. But the norm of
         # finite values can overflow, so otherwise check each value.
         return all(
@@ -256,6 +280,10 @@ class Tensors:
         import torch
 
         for targets, parts in self._own_batches(pairs):
+            if not targets[0].is_floating_point():
+                for target, part in zip(targets, parts, strict=True):
+                    target.copy_(part.round())
+                continue
             # On the CPU, a batch has a single tensor. With 32 bits or more, it needs no rounding,
             # and is copied directly.
             if targets[0].is_cpu and targets[0].dtype.itemsize >= 4:
@@ -309,6 +337,9 @@ class Tensors:
         model = self._model
         if isinstance(model, Mapping):
             return model.get(name)
+        if name in self._attributes:
+            layer, _, attribute = self._attributes[name].rpartition(".")
+            return vars(model.get_submodule(layer)).get(attribute)
         current = _tensor_at(model, self._paths[name])
         if current is None:  # pruning and wrappers move a tensor to another place
             self._find_paths(model)
@@ -340,7 +371,7 @@ class Tensors:
         self._seen_buffers |= new
         self._current_buffers()  # refreshes `_buffers`: a new name may belong to a moved buffer
         exchanged = {id(buffer) for buffer in self._buffers.values()}
-        for name, buffer in _averaged_buffers(model):
+        for name, buffer in averaged_buffers(model):
             if name in new and id(buffer) not in exchanged:
                 self._say_once(
                     name, f"the buffer {name} was made after attach: it is not exchanged"
@@ -476,7 +507,37 @@ def _shared_frozen_parameters(
             yield name, weight
 
 
-def _averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
+def _plain_attributes(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
+    import torch
+
+    for path, layer in model.named_modules():
+        for name, value in vars(layer).items():
+            if isinstance(value, torch.Tensor):
+                yield f"{path}.{name}".lstrip("."), value
+
+
+def _without(
+    tensors: Iterable[tuple[str, torch.Tensor]], ids: Container[int]
+) -> list[tuple[str, torch.Tensor]]:
+    return [(name, tensor) for name, tensor in tensors if id(tensor) not in ids]
+
+
+def _fixed(
+    tensors: Iterable[tuple[str, torch.Tensor]], ids: Container[int]
+) -> list[tuple[str, torch.Tensor]]:
+    """Select the tensors with these ids whose values the float32 vector can carry."""
+    return [(name, tensor) for name, tensor in tensors if id(tensor) in ids and _fits(tensor)]
+
+
+def _fits(tensor: torch.Tensor) -> bool:
+    if not is_ordinary(tensor) or is_wrapper(tensor):
+        return False
+    if tensor.is_floating_point():
+        return _is_finite(tensor)
+    return bool((tensor.float().abs() <= MAX_INTEGER).all())
+
+
+def averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
     """Yield the floating-point buffers of the state_dict, such as BatchNorm's statistics. Three
     kinds are taken for constants and left out: those with infinite values (attention masks), sparse
     ones, and quantized weights of 8 bits or less.
@@ -503,14 +564,21 @@ def is_ordinary(tensor: torch.Tensor) -> bool:
     )
 
 
-def _state_extras(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor]) -> StateExtras:
+def _state_extras(
+    model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor], personal: Container[int]
+) -> StateExtras:
     first_names = {id(tensor): name for name, tensor in exchanged.items()}
     buffers = {
         id(buffer)
         for buffer in model.buffers()
         if buffer.numel() <= MAX_CONSTANT_VALUES and is_ordinary(buffer) and not is_wrapper(buffer)
     }
+    # Personal statistics are no constants: an export would have their values from before training.
+    buffers -= {id(buffer) for _, buffer in averaged_buffers(model) if id(buffer) in personal}
     extras: StateExtras = {"tied": {}, "constants": {}}
+    for name, tensor in exchanged.items():
+        if not tensor.is_floating_point():
+            extras.setdefault("integers", {})[name] = str(tensor.dtype).removeprefix("torch.")
     for name, tensor in model.state_dict(keep_vars=True).items():
         unwrapped = unwrapped_name(model, name)
         if id(tensor) in first_names:

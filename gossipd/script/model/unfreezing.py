@@ -14,8 +14,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.step_hooks import listen_to_steps
-from gossipd.script.model.declarations import Declarations
-from gossipd.script.model.tensors import Tensors
+from gossipd.script.model.declarations import Declarations, named_tensors
+from gossipd.script.model.tensors import Tensors, averaged_buffers
 from gossipd.script.model.weights import modules_of, weights_of
 from gossipd.script.terminal import say
 
@@ -36,7 +36,7 @@ class TrainedModel:
         self.declared = Declarations(model, shared=shared, personal=personal)
         self._model = self.declared.model
         self._ranks = ranks
-        self.weights: Weights = weights_of(self._model, ranks, say, self.declared.shared())
+        self.weights: Weights = weights_of(self._model, ranks, say, self.declared.roles())
         self.declared.check(self.exchanged())
         self.modules = modules_of(self._model)
         # The hello reports the next three. With secure aggregation, the learner refuses weights
@@ -50,9 +50,8 @@ class TrainedModel:
         # False until `before_step` is called, which needs `keep_originals` and a torch optimizer.
         self._has_seen_optimizer = False
         # The parameters that are exchanged already, by name.
-        self._known = {
-            name: weight for name, weight in self.parameters().items() if weight.requires_grad
-        }
+        self._known: dict[str, torch.Tensor] = {}
+        _, self._known = self._known_and_new()
 
     def keep_originals(self) -> None:
         """From now on, let every torch optimizer call `before_step`."""
@@ -85,14 +84,13 @@ class TrainedModel:
             for name, weight in parameters.items()
             if weight.requires_grad and name not in known
         }
-        return known, new
+        personal = self.declared.personal() if new else {}
+        return known, {name: weight for name, weight in new.items() if id(weight) not in personal}
 
     def has_grown(self) -> bool:
         """Check whether the script trains more layers than before. If so, reset them to their
         originals, if any were kept, and rebuild `weights`."""
         known, new = self._known_and_new()
-        if new:
-            self.declared.check([*self.exchanged(), *new.values()])
         self._known = known | new
         if not new:
             return False
@@ -111,7 +109,7 @@ class TrainedModel:
         for weight in frozen:
             weight.requires_grad_(True)
         try:
-            self.weights = weights_of(self._model, self._ranks, say, self.declared.shared())
+            self.weights = weights_of(self._model, self._ranks, say, self.declared.roles())
         finally:
             for weight in frozen:
                 weight.requires_grad_(False)
@@ -131,6 +129,18 @@ class TrainedModel:
     def tensors(self) -> list[torch.Tensor]:
         """Return all that an optimizer can have: the `parameters`, or the dictionary's values."""
         return list((self.parameters() or self._model).values())
+
+    def personal_in_model(self) -> list[str]:
+        """Name the personal weights and statistics that would otherwise be exchanged."""
+        if not (personal := self.declared.personal()):
+            return []
+        averaged = {id(buffer) for module in self.modules for _, buffer in averaged_buffers(module)}
+        return [
+            name
+            for name, tensor in named_tensors(self._model)
+            if id(tensor) in personal
+            and (not self.modules or tensor.requires_grad or id(tensor) in averaged)
+        ]
 
     def exchanged(self) -> list[torch.Tensor]:
         """Return the exchanged parameters and buffers; none if they are not torch tensors."""

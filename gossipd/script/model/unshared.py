@@ -24,8 +24,9 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.optimizers import Optimizers, weights_in
 from gossipd.script.hooks.step_hooks import listen_to_steps
-from gossipd.script.model.declarations import named_tensors
+from gossipd.script.model.declarations import metric_ids, named_tensors
 from gossipd.script.model.frozen import CHUNK, TensorHash, hash_tensor
+from gossipd.script.model.names import short_list
 from gossipd.script.model.tensors import is_ordinary, local_shard
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.terminal import say
@@ -33,7 +34,6 @@ from gossipd.script.terminal import say
 if TYPE_CHECKING:
     from torch import Tensor
 
-MAX_LISTED = 4
 # An integer tensor with at most this many values is taken for a counter or for a seed of Keras, and
 # is not watched.
 COUNTER_VALUES = 2
@@ -122,7 +122,7 @@ class UnsharedWatcher:
         others = [name for name in changed if name not in frozen]
         for text, names in ((FROZEN, frozen), (OTHERS, others)):
             if names:
-                self._say_once(text.format(_short_list(names), json.dumps(self._patterns(names))))
+                self._say_once(text.format(short_list(names), json.dumps(self._patterns(names))))
 
     def _check_optimizer(self, optimizer: Any) -> None:
         """Warn if the optimizer trains tensors that are not part of the attached model."""
@@ -144,9 +144,7 @@ class UnsharedWatcher:
         if has_same_shapes and weights_in([optimizer]).isdisjoint(map(id, known)):
             self._say_once(COPY.format(name))
         elif outside:
-            self._say_once(
-                OUTSIDE.format(name, _short_list([str(list(shape)) for shape in shapes]))
-            )
+            self._say_once(OUTSIDE.format(name, short_list([str(list(shape)) for shape in shapes])))
 
     def _changed_tensors(self, *, hashes_all: bool) -> dict[str, Tensor]:
         """Update the hashes, and return the tensors whose values have changed since their last
@@ -175,8 +173,7 @@ class UnsharedWatcher:
         # `personal()` is a dictionary by the tensors' ids.
         skipped = {*map(id, trained.exchanged()), *trained.declared.personal()}
         for number, module in enumerate(trained.modules):
-            metrics = [layer for layer in module.modules() if _is_metric(layer)]
-            skipped |= {id(tensor) for _, tensor in named_tensors(metrics)}
+            skipped |= metric_ids(module)
             for name, tensor in named_tensors(module):
                 if id(tensor) in skipped or name in self._reported_names:
                     continue
@@ -214,15 +211,3 @@ def _address(tensor: Tensor) -> int:
         return tensor.untyped_storage().data_ptr() or id(tensor)  # an empty storage has address 0
     except RuntimeError:  # sparse and distributed tensors have no memory of their own
         return id(tensor)
-
-
-def _is_metric(layer: object) -> bool:
-    """Whether a layer is a metric of torchmetrics. Its running sums are no part of the model."""
-    return any(
-        base_class.__module__.startswith("torchmetrics.") for base_class in type(layer).__mro__
-    )
-
-
-def _short_list(items: list[str]) -> str:
-    omitted = len(items) - MAX_LISTED
-    return ", ".join(items[:MAX_LISTED]) + (f" and {omitted} more" if omitted > 0 else "")

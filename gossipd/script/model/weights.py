@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-from gossipd.script.model.tensors import Say, Tensors, Weights
+from gossipd.script.model.tensors import UNDECLARED, Roles, Say, Tensors, Weights
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Refused
 
@@ -17,22 +17,22 @@ ACCEPTED = (
 
 
 def weights_of(
-    model: Any, ranks: Ranks, say: Say = warnings.warn, shared: Container[int] = ()
+    model: Any, ranks: Ranks, say: Say = warnings.warn, roles: Roles = UNDECLARED
 ) -> Weights:
     """Return the `Weights` of a torch module, of several modules, or of a dictionary of tensors or
     arrays. Raises Refused if there is nothing to train.
 
-    `say` prints a warning. `shared` has the ids of frozen tensors that are exchanged too.
+    `say` prints a warning.
     """
     modules = modules_of(model)
     if not modules and isinstance(model, Mapping):
         if any(_is_torch(value) for value in model.values()):
-            return Tensors(model, ranks, say)
+            return Tensors(model, ranks, say, roles)
         # Imported here: it needs numpy, which a script with torch may lack.
         from gossipd.script.model.arrays import Arrays
 
         arrays: Any = model
-        return Arrays(arrays)
+        return Arrays(arrays, roles.personal)
     if not modules or not all(hasattr(module, "named_parameters") for module in modules):
         raise Refused(f"{ACCEPTED}, not {_describe_types(model)}")
     if modules == [model]:
@@ -40,18 +40,18 @@ def weights_of(
             raise Refused(
                 "this model is an average of the one that you train; attach both: [model, average]"
             )
-        return Tensors(model, ranks, say, shared)
+        return Tensors(model, ranks, say, roles)
     names = [*model] if isinstance(model, Mapping) else [*range(len(model))]
     for name, module in zip(names, modules, strict=True):
         is_shared = any(
-            id(tensor) in shared for tensor in (*module.parameters(), *module.buffers())
+            id(tensor) in roles.shared for tensor in (*module.parameters(), *module.buffers())
         )
         if not is_shared and not any(weight.requires_grad for weight in module.parameters()):
             raise Refused(
                 f"model {name} has no trainable tensors; leave it out. If it has an average or"
                 " statistics that all peers shall share, list it in shared=[…]"
             )
-    return Tensors(_as_one_module(model), ranks, say, shared)
+    return Tensors(_as_one_module(model), ranks, say, roles)
 
 
 def modules_of(model: Any) -> list[Any]:

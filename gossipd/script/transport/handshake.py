@@ -44,6 +44,8 @@ class Hello:
     """Properties such as a vocabulary, which are compared only with peers that have them too."""
     frozen_hashes: tuple[str, ...] = ()
     """The hash of each whole frozen tensor."""
+    untrained_hashes: tuple[str, ...] = ()
+    """Those of its buffers and other tensors (`gossipd.script.model.untrained`)."""
     has_grown: bool = False
     """Whether the script has unfrozen further layers since it first attached."""
     are_new_layers_untrained: bool = False
@@ -162,6 +164,7 @@ _HELLO_KEYS: _Keys = {
     "facts": ("properties", to_properties),
     "meaning": ("optional_properties", to_properties),
     "frozen": ("frozen_hashes", _to_strings),
+    "constants": ("untrained_hashes", _to_strings),
     "grown": ("has_grown", bool),
     "untrained": ("are_new_layers_untrained", bool),
     "stepped": ("has_stepped", bool),

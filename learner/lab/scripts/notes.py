@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
+from gossipd.script.model.untrained import differing, explain
 from gossipd.trial.folders import deleted_files_note, shared_files_note
 from learner.lab.scripts.owners import Owner
 
@@ -52,6 +53,7 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
         notes.append(shared)
     if deleted := deleted_files_note(owner.writes_log for owner in owners):
         notes.append(deleted)
+    notes += _untrained_differences(owners)
     notes += _incomplete_means(owners, kind)
     notes += [
         f"owner {owner.number}: {owner.guard_warnings[0]}"
@@ -59,6 +61,14 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
         if owner.guard_warnings
     ][:MAX_WARNINGS]
     return notes + list(dict.fromkeys(_printed_warnings(owners)))[:MAX_WARNINGS]
+
+
+def _untrained_differences(owners: Sequence[Owner]) -> list[str]:
+    first = owners[0]
+    hashes = first.hello.untrained_hashes
+    names = {name for owner in owners for name in differing(owner.hello.untrained_hashes, hashes)}
+    buffers = first.layout.names[first.layout.parameters :]
+    return explain(sorted(names), buffers, "between the owners", donor="the first owner")
 
 
 def _incomplete_means(owners: Sequence[Owner], kind: str) -> Iterator[str]:

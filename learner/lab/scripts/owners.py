@@ -33,6 +33,7 @@ from gossipd.parts import PART, SEED
 from gossipd.script.laboratory.attachment import POLL_S, PROPOSAL, SETUP
 from gossipd.script.laboratory.owner_process import Start
 from gossipd.script.runs.config_values import SET
+from gossipd.script.transport.handshake import Hello
 from gossipd.system.files import remove_tree
 from gossipd.system.processes import exit_reason, may_have_lacked_memory
 from gossipd.system.shared_memory import map_memory
@@ -125,12 +126,17 @@ class Owner(ScriptTrainer):
         """Whether the script has stopped training."""
         return self._script.has_ended
 
+    @property
+    def hello(self) -> Hello:
+        """The script's description of itself."""
+        return self._script.hello
+
     def check_same_model(self, other: Owner) -> None:
         """Raise LearnerError (layout) if a real network would refuse to train this owner's model
         together with that of `other`.
         """
         try:
-            self.model.admit(other._script.hello)
+            self.model.admit(other.hello)
         except LearnerError as error:
             # Cut off the error's advice, which is for owners on a real network.
             finding = str(error).partition(". Start the run's")[0]

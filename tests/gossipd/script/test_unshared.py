@@ -172,9 +172,9 @@ def test_steps_after_the_end_are_reported_once(said):
     ("options", "text"),
     [
         ({"shared": ["moving"]}, "no tensor of the model has the name 'moving'"),
-        ({"personal": ["0.*"]}, "0.weight cannot be personal"),
+        ({"personal": ["0.*"]}, "requires_grad = False, or is personal"),
+        ({"personal": "0.bias", "privately": PrivateTraining(0.1, print)}, "in a private script"),
         ({"personal": "1.*", "shared": "1.*"}, "1.moving_mean cannot be personal"),
-        ({"shared": ["*tracked"]}, "tracked cannot be shared"),
         ({"shared": [torch.ones(1)]}, "must be a torch.nn.Parameter"),
         ({"shared": [nn.ReLU()]}, "this ReLU cannot be shared"),
         ({"shared": True}, "shared takes a list"),
