@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from gossipd.inputs.model_file import Model
     from gossipd.parts import part, split
     from gossipd.peer import Peer
+    from gossipd.script.metrics.best_model import BestModel
     from gossipd.script.protocol import NotRunning, Refused
     from gossipd.script.runs.config import config
     from gossipd.starting import StartedDaemon, start
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Average",
     "AverageFailed",
+    "BestModel",
     "ControlError",
     "Daemon",
     "Model",
@@ -62,6 +64,7 @@ __all__ = [
 _MODULES = {
     "Average": "averaging",
     "AverageFailed": "averaging",
+    "BestModel": "script.metrics.best_model",
     "ControlError": "client",
     "Daemon": "daemon",
     "Model": "inputs.model_file",

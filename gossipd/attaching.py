@@ -18,6 +18,7 @@ from gossipd.script.correction.gradients import WholeTurnCorrection
 from gossipd.script.hooks.optimizers import MOMENTUM_KEYS, Optimizers
 from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.laboratory.attachment import Laboratory
+from gossipd.script.metrics.best_model import signed_metric
 from gossipd.script.metrics.comparison import write_metrics
 from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
 from gossipd.script.metrics.evaluations import Evaluations, Metrics
@@ -63,6 +64,7 @@ def attach(
     samples: int = 1,
     batch_size: int = 0,
     evaluate: Callable[[], Metrics] | None = None,
+    best: str = "",
     agree: Mapping[str, Any] | None = None,
     shared: Any = (),
     personal: Any = (),
@@ -103,6 +105,11 @@ def attach(
     which gossipd computes the metrics. It is called after exchanges, in evaluation mode and without
     gradients.
 
+    `best` names a metric of `evaluate`, such as "accuracy", or "-error" if lower is better. The
+    owners then choose one model by the mean of their scores, which `peer.load_best()` loads. The
+    others see your score, and its weight: the number of records, which `evaluate` returns as
+    "records".
+
     Further arguments:
     - `agree`: values that must be equal at all peers besides the model, such as {"classes": ["cat",
       "dog"]};
@@ -131,13 +138,14 @@ def attach(
     Raises NotRunning without a daemon, and Refused if the network trains another model.
     """
     check_run_name(run)
+    best = signed_metric(best, evaluates=evaluate is not None)
     ranks = current_ranks()
     trained = TrainedModel(model, ranks, shared=shared, personal=personal)
     if privately is not None:
         _refuse_tensors_without_noise(trained, model)
     optimizers = None if optimizer is None else Optimizers(optimizer)
     if alone or is_alone():
-        return _peer_without_daemon(trained, ranks, optimizers, steps, evaluate)
+        return _peer_without_daemon(trained, ranks, optimizers, steps, evaluate, best)
 
     if ranks.is_first and (personal_names := trained.personal_in_model()):
         say(PERSONAL.format(short_list(personal_names)))
@@ -166,6 +174,7 @@ def attach(
         samples=records,
         batch_size=batch_size,
         evaluates=evaluate is not None,
+        best=best,
         agree=agree,
         tokenizer=tokenizer,
         whole_turns=whole_turns,
@@ -183,6 +192,7 @@ def attach(
         optimizers=optimizers,
         steps=steps,
         evaluate=evaluate,
+        chooses_best=bool(best),
         privately=privately,
         in_trainer=in_trainer,
         late_reports=LateReports(target, request.run_id),
@@ -225,8 +235,17 @@ def _peer_without_daemon(
     optimizers: Optimizers | None,
     steps: int,
     evaluate: Callable[[], Metrics] | None,
+    best: str,
 ) -> Peer:
-    peer = Peer(trained, ranks, attach=None, optimizers=optimizers, steps=steps, evaluate=evaluate)
+    peer = Peer(
+        trained,
+        ranks,
+        attach=None,
+        optimizers=optimizers,
+        steps=steps,
+        evaluate=evaluate,
+        chooses_best=bool(best),
+    )
     # `gossipctl compare` sets this variable, to get the script's metrics at its exit.
     if (metrics_file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:
         # That command also evaluates other models, by loading them into `weights`. This is
@@ -234,7 +253,7 @@ def _peer_without_daemon(
         weights = trained.weights if ranks.count == 1 else None
         if evaluate is not None:
             evaluate = in_evaluation_mode(trained.declared.model, evaluate)
-        evaluations = Evaluations(evaluate, trained.modules)
+        evaluations = Evaluations(evaluate, trained.modules, counts_records=bool(best))
         atexit.register(write_metrics, Path(metrics_file), evaluations.answer, weights)
     return peer
 
@@ -252,6 +271,7 @@ class _Script:
     samples: int
     batch_size: int
     evaluates: bool
+    best: str  # with its sign
     agree: Mapping[str, Any] | None
     tokenizer: Any
     whole_turns: bool
@@ -274,6 +294,10 @@ class _Script:
                 self.ranks, lambda: connect_to_learner(target, weights, hello, self.request)
             )
         welcome = attachment.welcome
+        if self.best and not welcome.chooses_best:
+            if attachment.channel is not None:
+                attachment.channel.close()
+            raise Refused("this daemon is too old for `best`; upgrade it, or leave that out")
         self.request.welcome = welcome
         # Say how a Hugging Face model is exported as a folder. Only rank 0 has a channel.
         if attachment.channel is not None and welcome.accepts_folder:
@@ -333,6 +357,7 @@ class _Script:
             batch_size=max(0, int(self.batch_size)),
             sampling_rate=self.privately.rate if self.privately is not None else 0.0,
             evaluates=self.evaluates,
+            best=self.best,
             counts_optimizer_steps=self.optimizers is not None,
             follows_clock=not self.whole_turns,
             why_uncorrected=why_uncorrected,

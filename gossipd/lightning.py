@@ -56,7 +56,7 @@ class GossipCallback(Callback):
     def __init__(self, **options: Any) -> None:
         """`options` are passed on to `gossipd.attach`."""
         self.peer: Peer | None = None
-        self._options = options
+        self._options = evaluation.with_plain_best(options, "val_")
         # How many optimizer steps the Trainer would take without gossipd; 0 if it has no limit.
         self._wanted_step_count = 0
         # Each learning rate scheduler that follows the run, in a wrapper that can move it to any
@@ -87,6 +87,8 @@ class GossipCallback(Callback):
         # `global_step` counts the steps of all optimizers; gossipd counts those of one optimizer.
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
         defaults = _attach_defaults(trainer, pl_module)
+        for_best = bool(self._options.get("best"))
+        defaults["evaluate"] = evaluation.of_lightning(trainer, for_best=for_best)
         if "steps" not in self._options and not trainer.fast_dev_run:
             # A very large number of steps or epochs means "no limit", and proposes no run length.
             epochs = self._wanted_step_count / _epoch_steps(trainer)
@@ -226,7 +228,6 @@ def _attach_defaults(trainer: Any, pl_module: Any) -> dict[str, Any]:
         "found_samples": len(data) if isinstance(data, Sized) else 1,
         "batch_size": batch * trainer.accumulate_grad_batches * trainer.world_size,
         "optimizer": trainer.optimizers,
-        "evaluate": evaluation.of_lightning(trainer),
         "tokenizer": next((tokenizer for tokenizer in tokenizers if tokenizer is not None), None),
     }
 

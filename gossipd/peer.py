@@ -13,7 +13,7 @@ Rules kept here:
   follows it, if the script makes such calls;
 - a private script (`gossipd.private`) calls `may_step` before each step;
 - a peer that has left its job keeps no reference to the model, so the model is freed when the
-  script drops it.
+  script drops it. Only with the argument `best`, it keeps one for `load_best`.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from gossipd.script.hooks.later_steps import claim_steps, watch_later_steps
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.hooks.step_hooks import listen_to_steps, runs_hooks, weakly
+from gossipd.script.metrics.best_model import BestModel, Candidates
 from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
 from gossipd.script.metrics.evaluations import Evaluations, LateEvaluations, Metrics
 from gossipd.script.metrics.late_reports import LateReports
@@ -59,6 +60,8 @@ REPLACED = (
     " models, attach them together: gossipd.attach([a, b])"
 )
 CANNOT_TELL_JOINT = "peer.is_joint is false until the run ends, because the daemon is too old"
+NEEDS_BEST = 'load_best needs attach(…, evaluate=evaluate, best="accuracy"), or another metric'
+NO_BEST = "this peer has no best model of the run, so the script keeps its last model"
 GRAPH_REMEDY = "Call attach without the optimizer, and peer.step() after each replay of the graph"
 CAPTURED = (
     "this step is recorded in a CUDA graph, whose replays gossipd cannot see, so nothing would be"
@@ -97,6 +100,7 @@ class Peer:
         optimizers: Optimizers | None = None,
         steps: int = 0,
         evaluate: Callable[[], Metrics] | None = None,
+        chooses_best: bool = False,
         privately: PrivateTraining | None = None,
         in_trainer: bool = False,
         late_reports: LateReports | None = None,
@@ -107,6 +111,7 @@ class Peer:
         - `attach`: connects to the learner, and raises NotRunning if there is no daemon. It is None
           for a script that trains alone;
         - `steps`: the number of steps that the script wants; 0 if it is unknown;
+        - `chooses_best`: whether `attach` was given `best`;
         - `in_trainer`: true for a trainer's callback, which needs no advice on when to save the
           model;
         - `late_reports`: sends the metrics that are reported after the run's end;
@@ -140,12 +145,15 @@ class Peer:
         if evaluate is not None:
             self._late_evaluations = LateEvaluations(evaluate, trained.modules)
             evaluate = in_evaluation_mode(trained.declared.model, evaluate)
-        evaluations = Evaluations(evaluate, trained.modules, ranks)
+        evaluations = Evaluations(evaluate, trained.modules, ranks, counts_records=chooses_best)
+        candidates = Candidates(trained)
+        self._candidates = candidates if chooses_best else None
         turns = Turns(
             self,
             connection,
             handover=handover,
             evaluations=evaluations,
+            candidates=candidates,
             ranks=ranks,
             optimizers=optimizers,
             privately=privately,
@@ -384,6 +392,26 @@ class Peer:
         Until then, this peer's last model is mixed with those of the others."""
         if self.is_in_job:
             self._turns.wait()
+
+    @property
+    def best(self) -> BestModel | None:
+        """The model that the owners have chosen by `best`: its `round`, `metric`, `score` and
+        `owners`. None until the job is finished, and if none was chosen."""
+        return None if self._candidates is None else self._candidates.best
+
+    def load_best(self) -> BestModel | None:
+        """Wait for the job's end, load the owners' best model, and return `best`. If there is none,
+        as without a network, say so and keep the weights. Raises Refused without `best`.
+        """
+        if self._candidates is None:
+            raise Refused(NEEDS_BEST)
+        self.wait()
+        if self.best is None:
+            say(NO_BEST)
+            return None
+        self._candidates.load_best()
+        self._late_reports = None  # later metrics do not describe the run's final model
+        return self.best
 
     def end(self) -> None:
         """Train no further, and leave the last model to the daemon, which mixes it with those of

@@ -57,7 +57,7 @@ class GossipCallback(TrainerCallback):
     def __init__(self, **options: Any) -> None:
         """`options` are passed on to `gossipd.attach`."""
         self.peer: Peer | None = None
-        self._options = options
+        self._options = evaluation.with_plain_best(options, "eval_")
         self._turn_loss_sum = 0.0  # the sum of the losses in the current turn
         self._turn_began_at = 0  # the Trainer's step at which that turn began
         self._logged_at = 0  # the Trainer's step at its last log of the loss
@@ -139,7 +139,7 @@ class GossipCallback(TrainerCallback):
             * args.world_size,
             "optimizer": context.get("optimizer"),
             "tokenizer": _tokenizer(context),
-            "evaluate": evaluation.of_transformers(state),
+            "evaluate": evaluation.of_transformers(state, for_best=bool(self._options.get("best"))),
         }
         if "steps" not in self._options:
             epochs = state.num_train_epochs if isinstance(data, Sized) else 0
@@ -210,6 +210,7 @@ class GossipCallback(TrainerCallback):
         if self._is_in_network and (best := state.best_model_checkpoint):  # ".../checkpoint-STEP"
             is_joint = any(best.endswith(f"-{step}") for step in self._joint_steps)
             tell_of_best(best, is_joint=is_joint)
+        wants_best = self._is_load_best_disabled and bool(self._options.get("best"))
         if self._is_load_best_disabled:
             args.load_best_model_at_end = True
             self._is_load_best_disabled = False
@@ -217,6 +218,8 @@ class GossipCallback(TrainerCallback):
             wait_for_joint_model(self.peer)
             if self.peer.finished and args.save_strategy != "no":
                 say("the Trainer's checkpoints are older than the joint model: call save_model()")
+        if self.peer is not None and wants_best:
+            self.peer.load_best()
 
     def _step(self, args: Any, control: Any, loss: float | None) -> None:
         """Report a step to the peer. After the last step, make the Trainer evaluate and save the
@@ -239,7 +242,8 @@ class GossipCallback(TrainerCallback):
         if self._is_in_network and args.load_best_model_at_end:
             args.load_best_model_at_end = False
             self._is_load_best_disabled = True
-            say("load_best_model_at_end is not applied: all owners end with the joint model")
+            if not self._options.get("best"):  # otherwise `on_train_end` loads the owners' choice
+                say("load_best_model_at_end is not applied: all owners end with the joint model")
 
 
 class _RunSchedule:

@@ -23,6 +23,7 @@ from learner.protocol.shared_memory import Pool
 from learner.protocol.sums import SumCommand
 from learner.replies import reply_to
 from learner.session import Answer, Pause, Session
+from learner.session.candidates import CandidateCommand
 from learner.study import Study, StudyCommand, Training, load_study
 
 COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
@@ -50,6 +51,7 @@ COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.Merge: Session.merge,
     messages.Attack: Session.attack,
     messages.Judge: Session.judge,
+    **dict.fromkeys(get_args(CandidateCommand), Session.candidate),
     **dict.fromkeys(get_args(SumCommand), Session.exchange),
 }
 

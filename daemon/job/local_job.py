@@ -18,6 +18,7 @@ import trio
 from daemon.config.settings import Config
 from daemon.job.bases.directory import BaseDirectory
 from daemon.job.bases.job_base import JobBase
+from daemon.job.best.candidate_files import STREAM as CANDIDATE
 from daemon.job.dispatcher import Dispatcher
 from daemon.job.exchange.line_rates import PLANNING
 from daemon.job.exchange.mixing_graph import topology_of
@@ -549,6 +550,8 @@ class LocalJob:
         # In an experiment, neighbours may fetch the models of earlier runs.
         if posted.job.experiment.number:
             allowed_messages += AllowedMessages(streams=(EARLIER,))
+        if posted.job.trains_script:  # served only if this peer's script has the argument `best`
+            allowed_messages += AllowedMessages(streams=(CANDIDATE,))
         self.templates.on_posted(leads=self.run_finder.leads(is_founder=False))
         self.experiments.on_posted(posted)
         self.missed_runs.on_posted(posted)

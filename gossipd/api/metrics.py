@@ -108,6 +108,7 @@ class BestFigures(ModelFigures, total=False):
     run: Annotated[str, "the run's name"]
     score: Annotated[float | None, "the figure that chose it, with a sign that makes larger better"]
     by: Annotated[str, "the name of that figure"]
+    owners: Annotated[list[str], "only if scripts chose together: whose records the figure is of"]
     test_loss: Annotated[float | None, "the mean loss on held-out records"]
     accuracy: Annotated[float | None, "on held-out records, 0 to 1"]
 

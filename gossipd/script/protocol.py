@@ -55,7 +55,8 @@ Messages from the learner:
   `gossipd.script.transport.requests.Snapshot` explains the fields;
 - proceed: load the edited weights, and begin the overlap;
 - undo: sent in place of `write` if the learner rejects the turn (`learner.script.outliers`);
-- evaluate: evaluate the model;
+- evaluate: evaluate the model, or the `candidate` whose file descriptor comes with it;
+- keep, best: only for a script with the argument `best` (`gossipd.script.metrics.best_model`);
 - pause, resume: the owner pauses or resumes the training;
 - say: print the text in `reason` for the script's owner;
 - finish: the job has ended, and `reason` says why.

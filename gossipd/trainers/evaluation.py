@@ -1,4 +1,4 @@
-"""Lets the laboratory score a Trainer's model by the Trainer's own evaluation.
+"""Scores a Trainer's model by its own evaluation, for the laboratory and for the option `best`.
 
 The Trainer's callbacks are switched off meanwhile, so these evaluations neither save a checkpoint
 nor count for early stopping.
@@ -7,22 +7,32 @@ nor count for early stopping.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+import re
+from collections.abc import Callable, Iterator, Mapping, Sized
 from contextlib import contextmanager
 from numbers import Real
 from typing import Any
 
 from gossipd.client import laboratory_folder
+from gossipd.script.metrics.best_model import RECORDS
 
 Evaluate = Callable[[], dict[str, float]]
 SPEEDS = ("runtime", "per_second", "preparation_time", "compilation_time")
 
 
-def of_transformers(state: Any) -> Evaluate | None:
-    """Return `evaluate` for the running Trainer with this state.
+def with_plain_best(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
+    """Return a callback's options, with `best` named as the functions here name their metrics."""
+    best = options.get("best")
+    if not isinstance(best, str) or "evaluate" in options:
+        return dict(options)
+    return {**options, "best": re.sub(f"^([+-]?){prefix}", r"\1", best)}
 
-    Returns None outside the laboratory, or if the Trainer has no evaluation set."""
-    if laboratory_folder() is None:
+
+def of_transformers(state: Any, *, for_best: bool = False) -> Evaluate | None:
+    """Return `evaluate` for the running Trainer with this state. `for_best` adds the records.
+
+    Returns None if nothing needs it, or if the Trainer has no evaluation set."""
+    if laboratory_folder() is None and not for_best:
         return None
     # A callback gets no reference to its Trainer, so search the call stack for it.
     callers = (caller.frame.f_locals.get("self") for caller in inspect.stack(context=0))
@@ -36,16 +46,24 @@ def of_transformers(state: Any) -> Evaluate | None:
             metrics = trainer.evaluate()
         vars(trainer.control).update(control)
         names = [name for name in metrics if name.startswith("eval_") and not name.endswith(SPEEDS)]
-        return _renamed({name: metrics[name] for name in names}, "eval_")
+        records = _transformers_records(trainer) if for_best else {}
+        return records | _renamed({name: metrics[name] for name in names}, "eval_")
 
     return evaluate
 
 
-def of_lightning(trainer: Any) -> Evaluate | None:
-    """Return `evaluate` for a Trainer within `fit`.
+def _transformers_records(trainer: Any) -> dict[str, float]:
+    """Count the evaluation set. Of several, it is unknown which one a metric is about."""
+    data = trainer.eval_dataset
+    is_countable = isinstance(data, Sized) and not isinstance(data, Mapping)
+    return {RECORDS: len(data)} if is_countable else {}
 
-    Returns None outside the laboratory, or if the Trainer does not validate."""
-    if laboratory_folder() is None or not trainer.enable_validation:
+
+def of_lightning(trainer: Any, *, for_best: bool = False) -> Evaluate | None:
+    """Return `evaluate` for a Trainer within `fit`. `for_best` adds the records.
+
+    Returns None if nothing needs it, or if the Trainer does not validate."""
+    if (laboratory_folder() is None and not for_best) or not trainer.enable_validation:
         return None
 
     def evaluate() -> dict[str, float]:
@@ -62,9 +80,22 @@ def of_lightning(trainer: Any) -> Evaluate | None:
             trainer.state.stage = stage
             logging_state.update(saved_logging_state)
         metrics = {name: float(value) for logged in by_loader for name, value in logged.items()}
-        return _renamed(metrics, "val_")
+        records = _lightning_records(trainer) if for_best else {}
+        return records | _renamed(metrics, "val_")
 
     return evaluate
+
+
+def _lightning_records(trainer: Any) -> dict[str, float]:
+    """Count the records of a single validation loader, within `limit_val_batches`."""
+    loader = trainer.val_dataloaders
+    if isinstance(loader, list | tuple) and len(loader) == 1:
+        loader = loader[0]
+    sampler = getattr(loader, "sampler", None)  # under DDP, it has this process's records
+    if not isinstance(sampler, Sized) or not getattr(loader, "batch_size", None):
+        return {}
+    records = min(len(sampler), trainer.num_val_batches[0] * loader.batch_size)
+    return {RECORDS: records * getattr(sampler, "num_replicas", 1)}
 
 
 @contextmanager

@@ -45,6 +45,8 @@ KINDS = {
     "records": "the number of training records, for all members",
     "statement": "this site's signed part in the run: its rounds and records, for all members",
     "optimizer": "settings of the script's optimizer, for all members",
+    "ballot": "scores of the candidates for the best model, for all members",
+    "candidate": "a joint model that may be the best one, for a site that lacks it",
     "untrained": "hashes of the script's buffers, or the names of those that differ, for all",
     "job": "the job, with any figures of its columns",
     "base": "the job's pretrained model, as the job pins it",

@@ -36,6 +36,7 @@ from learner.lab.federated import Federated, Federation
 from learner.lab.liars import Liars
 from learner.lab.rounds import Lockstep
 from learner.lab.run import Outcome, Peers, check_kind, complete, mixing_peers, torch_threads
+from learner.lab.scripts.best import CANDIDATES, choose_best
 from learner.lab.scripts.notes import notes_on
 from learner.lab.scripts.owners import NO_RECORDS, Owners, Proposal, open_owners
 from learner.lab.scripts.script import Script, check_script
@@ -106,8 +107,11 @@ def run_script(
 
     def decide(proposal: Proposal) -> Job:
         decided = _job_for(kind, job, script, proposal, notes)
-        if evaluations:
-            every = math.ceil(decided.training.rounds / evaluations)
+        count = evaluations
+        if proposal.best and count:  # the job's own rounds are the candidates, if it sets them
+            count = 0 if job.training.evaluate_every else max(count, CANDIDATES)
+        if count:
+            every = math.ceil(decided.training.rounds / count)
             decided = replace(decided, training=replace(decided.training, evaluate_every=every))
         return decided
 
@@ -311,6 +315,11 @@ def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federat
     if not outcome.error:
         outcome.metrics = outcome.rounds[-1].metrics
         outcome.main = _main_metric(outcome.metrics, outcome.job)
+        if best := trainers[0].best:
+            chosen = choose_best(trainers, best, kind=outcome.kind)
+            outcome.metrics = chosen.metrics or outcome.metrics
+            outcome.main = best[1:] if chosen.metrics else outcome.main
+            outcome.notes += chosen.notes
     training = outcome.job.training
     run_steps = training.rounds * training.local_steps
     outcome.notes += notes_on(trainers, kind=outcome.kind, run_steps=run_steps)

@@ -23,6 +23,12 @@ import msgspec
 from gossipd.messages import Message as OwnerMessage
 from learner.job.forms import Form
 from learner.job.plans import Turn
+from learner.protocol.candidates import (
+    CandidateScored,
+    ChooseCandidate,
+    KeepCandidate,
+    ScoreCandidate,
+)
 from learner.protocol.configuration import Configure, Configured
 from learner.protocol.ending import Finish, Finished, Merge, Merged, MergeOffered, OfferMerge
 from learner.protocol.evaluation import (
@@ -93,7 +99,9 @@ __all__ = [
     "AwaitScript",
     "Bootstrap",
     "Bootstrapped",
+    "CandidateScored",
     "CheckpointSaved",
+    "ChooseCandidate",
     "Command",
     "Compute",
     "Computed",
@@ -117,6 +125,7 @@ __all__ = [
     "JointStateMoved",
     "Judge",
     "Judged",
+    "KeepCandidate",
     "KernelsLoaded",
     "LoadKernels",
     "LocalDone",
@@ -140,6 +149,7 @@ __all__ = [
     "RunLocal",
     "SaveCheckpoint",
     "ScheduleNoise",
+    "ScoreCandidate",
     "Scores",
     "ScriptAttached",
     "ScriptTold",
@@ -188,6 +198,7 @@ class Failed:
 Command = (
     Configure | RunLocal | GoOn | Mix | Meet | Bootstrap | Snapshot | Evaluate | Export | Import
     | SaveCheckpoint | AwaitScript | TellScript | ScheduleNoise | Attack | OfferMerge | Merge
+    | KeepCandidate | ScoreCandidate | ChooseCandidate
     | Judge | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute
     | TakeTotal | CompareRecords | MeanCommand | Encode | LoadKernels | GiveJointState
     | TakeJointState
@@ -195,6 +206,7 @@ Command = (
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
     | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | NoiseScheduled
+    | CandidateScored
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
     | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared | MeanStepDone | Encoded
     | KernelsLoaded | JointStateMoved

@@ -39,3 +39,4 @@ class ScriptTold:
     has_ended: bool = False  # whether the last script has ended its training
     untrained_hashes: tuple[str, ...] = ()  # see `gossipd.script.model.untrained`
     buffers: tuple[str, ...] = ()  # the names of the buffers that are exchanged
+    best: str = ""  # its argument `best`, with the sign

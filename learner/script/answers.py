@@ -24,6 +24,10 @@ def finite_metrics(metrics: dict[str, float]) -> dict[str, float]:
     return dict(list(kept.items())[:MAX_METRICS])
 
 
+def _count(value: object) -> int:
+    return value if type(value) is int else 0
+
+
 def evaluation_of(answer: Message, task: Task) -> tuple[Evaluation, str]:
     """Convert a script's answer to the request `evaluate`.
 
@@ -33,8 +37,8 @@ def evaluation_of(answer: Message, task: Task) -> tuple[Evaluation, str]:
     metrics = finite_metrics(answer["figures"])
     evaluation = Evaluation(metrics.pop("accuracy", None), metrics.pop("loss", None), 0, metrics)
     if "predictions" not in answer:
-        counted = answer.get("counted")
-        return replace(evaluation, counted=counted if type(counted) is int else 0), ""
+        records = _count(answer.get("records"))
+        return replace(evaluation, samples=records, counted=_count(answer.get("counted"))), ""
     try:
         predictions = unpack_predictions(answer["predictions"], task)
     except ValueError as error:

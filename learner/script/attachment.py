@@ -15,7 +15,7 @@ from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.metadata.final_weights import RECEIVED
 from learner.model.fragments import Ranges
-from learner.script import folder
+from learner.script import candidates, folder
 from learner.script.finished_runs import load_finished_run
 from learner.script.greeting import check_hello, make_welcome, warnings_for
 from learner.script.run_model import RunModel
@@ -100,7 +100,7 @@ class AttachedScript:
         """Greet the script that connects. If the job is finished, tell it so at once."""
         self.server.accept()
         if self._finish_reason and self.server.is_attached:
-            self.send_with_model("finish", reason=self._finish_reason)
+            self.tell("finish", self._finish_reason)
 
     def _greet(self, hello: Hello) -> tuple[Welcome, Sequence[int]]:
         """Return the welcome and the shared memory's descriptors. Raises LearnerError to refuse."""
@@ -143,6 +143,9 @@ class AttachedScript:
         try:
             descriptors = [model.memory.descriptors["model"]]
             channel.send("welcome", segments=descriptors, **welcome.to_message())
+            if hello.best:
+                dimension = model.memory.layout.dimension
+                candidates.send_chosen(self._run.parent / hello.run, dimension, channel.send)
             # These fields, as in `send_with_model`, make the script load the whole model.
             channel.send("finish", model=0, replace=True, changed=[], joint=True, reason=reason)
         except OSError as error:
@@ -214,6 +217,9 @@ class AttachedScript:
             self._finish_reason = reason
         if self.server.is_attached:
             with contextlib.suppress(LearnerError):  # the script has just ended
+                if kind == "finish" and self.hello.best:
+                    dimension = self._model.memory.layout.dimension
+                    candidates.send_chosen(self._run, dimension, self.server.send)
                 self.send_with_model(kind, reason=reason)
         if kind == "refuse":
             self.server.drop(refusal=reason)

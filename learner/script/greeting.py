@@ -45,6 +45,14 @@ NO_RUN = (
     "the network trains {}, but this script does not ask for it. It needs gossipd 0.5.0 or later,"
     " and the same calls of gossipd.config and gossipd.attach as the leader's script"
 )
+BEST_IS_PRIVATE = (
+    "the job is private, and `best` would show the others scores of your records, without noise."
+    " Leave it out"
+)
+BEST_IS_TRUSTING = (
+    "the job has a robust rule, but with `best` one Byzantine peer could choose the model, by its"
+    " scores. Leave it out"
+)
 TOO_OLD_FOR_DELAY = "with training.delay, it needs gossipd 0.6.0 or later in its environment"
 NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
 
@@ -90,6 +98,10 @@ def check_hello(job: Job, hello: Hello) -> None:
     # In an experiment (its number is not 0), a script must say which run it wants.
     if job.experiment.number and not hello.run:
         raise LearnerError("script", NO_RUN.format(job.experiment))
+    if hello.best and job.privacy.active:
+        raise LearnerError("script", BEST_IS_PRIVATE)
+    if hello.best and job.robust.active:
+        raise LearnerError("script", BEST_IS_TRUSTING)
     if script_mu(job) and not hello.has_nesterov_momentum:
         raise LearnerError("script", NO_MOMENTUM)
     if job.training.round_s:
@@ -146,4 +158,5 @@ def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> W
         accepts_folder=True,
         compares_properties=True,
         compares_optional_properties=True,
+        chooses_best=True,
     )

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -183,7 +183,12 @@ class ScriptTrainer:
         hello = self._script.hello
         buffers = tuple(self.layout.names[self.layout.parameters :])
         return ScriptTold(
-            is_attached, hello.optimizer, self.has_ended, hello.untrained_hashes, buffers
+            is_attached,
+            hello.optimizer,
+            self.has_ended,
+            hello.untrained_hashes,
+            buffers,
+            hello.best,
         )
 
     def _reset_guard(self) -> None:
@@ -667,17 +672,41 @@ class ScriptTrainer:
         """What the script's `evaluate` returns for the current model; empty without a script.
         `data` and `keeps` are for the built-in trainer, and are ignored.
         """
+        evaluation = self._evaluate()
+        return [] if evaluation is None else [evaluation]
+
+    def _evaluate(self, **fields: object) -> Evaluation | None:
         if not self._script.hello.evaluates or not self._server.is_attached:
-            return []
+            return None
         if self._is_working and self._script.hello.processes > 1:
-            return []  # a script with several processes reads messages only between turns
+            return None  # a script with several processes reads messages only between turns
         try:
             self._server.take("figures")  # drop the late answer to an evaluation that timed out
-            self._script.send_with_model("evaluate")
+            self._script.send_with_model("evaluate", **fields)
             answer = self._server.receive("figures", limit_s=EVALUATION_S)
             evaluation, problem = evaluation_of(answer, self._job.data.task)
             if problem:
                 self._script.report_evaluation_problem(problem)
         except LearnerError:  # the script has ended; the next turn reports that
-            return []
-        return [evaluation]
+            return None
+        return evaluation
+
+    # Candidates for the owners' best model (`learner.protocol.candidates`).
+
+    @property
+    def best(self) -> str:
+        """The script's argument `best`, with its sign; '' without one."""
+        return self._script.hello.best
+
+    def keep_personal(self, key: str, kept: Sequence[str]) -> None:
+        """Let the script copy its personal tensors, because the model has become a candidate."""
+        if self.best:
+            with suppress(LearnerError):  # the script has ended
+                self._server.send("keep", key=key, kept=kept)
+
+    def evaluate_candidate(self, key: str, path: Path) -> Evaluation | None:
+        """What the script's `evaluate` returns for the model in a file; `x` stays as it is."""
+        if not self.best:
+            return None
+        with path.open("rb") as file:
+            return self._evaluate(candidate=key, segments=[file.fileno()])

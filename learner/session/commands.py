@@ -51,6 +51,7 @@ from learner.schema import SchemaError
 from learner.script.outliers import TurnGuard
 from learner.script.shared_model import stored_layout
 from learner.script.trainer import ScriptTrainer
+from learner.session import candidates
 from learner.session.figures import why_not_chosen
 from learner.session.files import ModelFiles
 from learner.session.held_out import RunData
@@ -500,6 +501,10 @@ class Session:
             data = self._files.export_to_memory(command.chosen_on)
             return messages.Exported("", len(data)), memoryview(data)
         return self._files.export(command.path, command.chosen_on), NO_PAYLOAD
+
+    def candidate(self, command: candidates.CandidateCommand, payload: Received) -> Answer:
+        """Keep, score or export a candidate for the owners' best model."""
+        return candidates.answer(command, self._model, self._files.folder), NO_PAYLOAD
 
     def hash_model(self, command: messages.HashModel, payload: Received) -> Answer:
         """Hash the whole model, and separately the part that the peers share."""

@@ -58,7 +58,7 @@ class ModelFiles:
         """
         self._least_records = least_records
         self._model = model
-        self._folder = folder
+        self.folder = folder
         self._posted_job = posted_job
         # The figures of a script's resumed checkpoint. The key is (round, checksum), so that they
         # apply only while the model has not changed.
@@ -136,7 +136,7 @@ class ModelFiles:
             meaning[FREEZING] = AS_RELEASED if model.job.model.freezes_as_released else BY_OUTPUTS
         finish_flag = {AWAITS_FINISH: torch.ones(1)} if model.awaits_finish else {}
         path = checkpoint.save(
-            self._folder,
+            self.folder,
             checkpoint.Checkpoint(
                 CheckpointMetadata(
                     model.round, self._posted_job, model.layout.digest, model.trained
@@ -155,12 +155,12 @@ class ModelFiles:
         layout, and return its name, or '' if none fits. `messages.Configure` describes `earlier`.
         """
         digest = self._model.layout.digest
-        if (saved := self._newest(self._folder)) is not None and not self._is_outdated(saved):
+        if (saved := self._newest(self.folder)) is not None and not self._is_outdated(saved):
             if saved.metadata.layout != digest:
                 raise LearnerError(
                     "checkpoint",
                     Message(
-                        f"the checkpoint in {self._folder} is of another model than the job's code"
+                        f"the checkpoint in {self.folder} is of another model than the job's code"
                         " and data make now",
                         "put them back, or move the checkpoints away",
                     ),
@@ -210,7 +210,7 @@ class ModelFiles:
         # To save a copy, a script's weights are read directly into the trainer. That overwrites its
         # model, so the checkpoint must be sure to be used. This run's always is. An earlier run's
         # is if the exchange accepts any state, even {}, which secure aggregation does not.
-        will_be_used = folder == self._folder or self._model.exchange.may_start_from({})
+        will_be_used = folder == self.folder or self._model.exchange.may_start_from({})
         reads_in_place = self._model.job.trains_script and will_be_used
         into = {"x": self._model.trainer.x} if reads_in_place else {}
         saved, warnings = checkpoint.load_newest(folder, into)
@@ -254,7 +254,7 @@ class ModelFiles:
             figures = self._restored_figures.get((model.round, model.checksum), figures)
         return meaning | origin(
             model.job,
-            run=self._folder.name,
+            run=self.folder.name,
             round=model.round,
             trained=model.trained,
             figures=figures,

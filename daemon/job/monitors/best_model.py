@@ -79,6 +79,8 @@ class BestModel:
     async def see(self, result: RoundResult) -> None:
         """Save the model of a round if it is the best one so far."""
         progress = self._local.progress
+        if progress.results.joint_best is not None:  # the owners choose together
+            return
         best = progress.results.best
         self._choice.see(result)
         chosen_on = self._choice.on if best is None else best["chosen_on"]
@@ -124,7 +126,7 @@ class BestModel:
         else:
             # The round's own metrics would include the half that has chosen the model.
             metrics = evaluation["figures"]
-        progress.results.best = cast("BestFigures", evaluation) | {
+        best = cast("BestFigures", evaluation) | {
             "run": progress.run,
             "round": result.round,
             "score": score,
@@ -132,8 +134,7 @@ class BestModel:
             "test_loss": metrics.get("loss"),
             "accuracy": metrics.get("accuracy"),
         }
-        stored = progress.results.best | {"fingerprint": progress.data.fingerprint}
-        self._local.remember({STORED: json.dumps(stored)})
+        show_best(self._local, best)
 
     async def see_final_model(self, evaluation: Evaluated) -> None:
         """Consider a final model that is not the result of one of this peer's rounds."""
@@ -151,6 +152,13 @@ class BestModel:
         """Report that the best model cannot be written, and stop trying."""
         self._local.report("checkpoint.failed", {"reason": f"the best model: {error}"})
         self._next_at = math.inf
+
+
+def show_best(local: LocalPeer, best: BestFigures | None) -> None:
+    """Put the metrics of the model in FILE into the status and the store; None for no model."""
+    local.progress.results.best = best
+    stored = {} if best is None else {**best, "fingerprint": local.progress.data.fingerprint}
+    local.remember({STORED: json.dumps(stored)})
 
 
 def _from_old_format(stored: dict[str, Any]) -> BestFigures:

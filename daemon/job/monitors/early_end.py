@@ -3,7 +3,8 @@
 Theory of operation. Each peer watches the metric `training.best_by`, usually the loss, on its
 choosing half. When the best value is `patience` rounds old, the peer proposes a last round in a
 notice: a few rounds later, so that the notice arrives in time. When every training peer has made a
-proposal, the latest of the proposed rounds becomes the last round for all.
+proposal, the latest of the proposed rounds becomes the last round for all. A script with the
+argument `best` watches the owners' mean instead (`daemon.job.best`).
 
 Rules kept here:
 - a peer whose model improves again withdraws its proposal, unless the last round is decided;
@@ -63,6 +64,9 @@ class Patience:
         choice = self._choice
         if not self._patience_rounds:
             return Verdict()
+        if (joint_best := self._progress.results.joint_best) is not None:
+            self._follow(result, stale_rounds=joint_best.stale_rounds)
+            return Verdict()
         # Begin anew if the scores now come from other records, or if the reason to abstain has
         # changed. `result.choosing` has the metrics on the choosing half. It is None if the round
         # was not evaluated in halves, which gives no new reason to abstain.
@@ -72,19 +76,23 @@ class Patience:
             self._begin("" if result.choosing is None else why_off)
         if self._why_off or (score := choice.score(result)) is None:
             return Verdict()
-        has_proposed = self._progress.ending.ends_at != NO_PROPOSAL
         if score > self._best:
             self._best = score
             self._best_round = number
+        self._follow(result, stale_rounds=number - self._best_round)
+        return Verdict()
+
+    def _follow(self, result: RoundResult, *, stale_rounds: int) -> None:
+        """Propose a last round once the best model is `stale_rounds` old, or else withdraw it."""
+        if stale_rounds < self._patience_rounds:
             self._propose(NO_PROPOSAL)
-        elif number - self._best_round >= self._patience_rounds and not has_proposed:
+        elif self._progress.ending.ends_at in (NO_PROPOSAL, ABSTAINS):
             pace_s = self._progress.results.pace_s  # the duration of a round; 0 while unknown
             spread_rounds = math.ceil(NOTICE_SPREAD_S / pace_s) if pace_s else 0
             # A plan fixes the spans of its turns up to two exchanges in advance, so leave room for
             # two turns.
             planned_rounds = 2 * (result.span - 1)
-            self._propose(number + max(MIN_ROUNDS, spread_rounds) + planned_rounds)
-        return Verdict()
+            self._propose(result.round + max(MIN_ROUNDS, spread_rounds) + planned_rounds)
 
     def _propose(self, last_round: int) -> None:
         if last_round != self._progress.ending.ends_at:

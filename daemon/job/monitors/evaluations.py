@@ -51,12 +51,14 @@ class Evaluations:
             samples = steps * round_length(self._settings, records, 1).batch
             self._cost_s = PASSES * seconds * self._held_out / samples
 
-    def is_due(self, number: int, now: float) -> bool:
-        """Whether to evaluate round `number`. The last round is always evaluated."""
+    def is_due(self, number: int, now: float, *, agreed_every: int = 0) -> bool:
+        """Whether to evaluate round `number`. The last round is always evaluated. Owners that
+        choose a model together have turned their budgets into one number of rounds, `agreed_every`.
+        """
         if number == self._settings.rounds:
             return True
-        if self._settings.evaluate_every:
-            return number % self._settings.evaluate_every == 0
+        if every := self._settings.evaluate_every or agreed_every:
+            return number % every == 0
         # With a budget of 5 %, an evaluation of 1 s is due 20 s after the last one.
         return now - self._last_s >= (self._cost_s + self._comparisons_s) / MAX_TIME_FRACTION
 

@@ -64,7 +64,12 @@ class Evaluator:
         """
         self._evaluations.worked(done.steps, done.seconds)
         now = trio.current_time()
-        is_due = any(self._evaluations.is_due(number - before, now) for before in range(span))
+        joint_best = self._local.progress.results.joint_best
+        every = 0 if joint_best is None else joint_best.every
+        is_due = any(
+            self._evaluations.is_due(number - before, now, agreed_every=every)
+            for before in range(span)
+        )
         self._is_due = done.can_evaluate and is_due
         turn_s = now - self._exchange_began_at
         self._exchange_began_at = now

@@ -13,6 +13,7 @@ Rules kept here:
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
@@ -65,7 +66,7 @@ class SharedScores:
             metrics, reason = self._what_may_leave(job, outcome)
             if metrics:
                 groups = outcome.counts[0] if outcome.counts else 0
-                self._remember((job.experiment.run, groups))
+                remember_shown(local, job, groups)
                 scores = Scores(outcome.shared_sha256, outcome.last.get("records", 0), metrics)
         if reason:
             reason = f"the others do not get your scores: {reason}"
@@ -80,34 +81,50 @@ class SharedScores:
         evaluated = outcome.last.get("figures", {})  # the metrics of the final evaluation
         if not (names := list(outcome.scores)):
             return {}, NO_SCORES
-        min_records = self._local.min_records
         # The number of held-out groups of records, in all and in each class.
-        groups, *class_counts = outcome.counts or (0,)
-        for run_name, groups_before in self._shown_before():
-            is_near = groups_before and 0 < abs(groups - groups_before) < min_records
-            if run_name == job.experiment.run and is_near:
-                return {}, NEAR_COUNT.format(groups_before, groups, min_records)
-        # `why_withheld` requires enough records of each class. By their names, it exempts the means
-        # over all records. With two classes, even such a mean tells how rare one class is, so pass
-        # no name. A metric outside `evaluated` comes from the script's `peer.report`, and its
-        # number of groups is unknown (0).
+        counts = outcome.counts or (0,)
+        if reason := _why_too_near(self._local, job, counts[0]):
+            return {}, reason
+        # A metric outside `evaluated` comes from the script's `peer.report`, and its number of
+        # groups is unknown (0).
         objections = {
-            name: why_withheld(
-                "" if len(class_counts) == 2 else name,
-                min_records,
-                groups if name in evaluated else 0,
-                class_counts,
-            )
+            name: _why_too_few(self._local, name, counts if name in evaluated else (0, *counts[1:]))
             for name in names
         }
         allowed = [name for name in names if not objections[name]][:MAX_SCORES]
         metrics = {name: outcome.metrics[name] for name in allowed}
-        return metrics, "" if metrics else str(objections[names[0]])
+        return metrics, "" if metrics else objections[names[0]]
 
-    def _shown_before(self) -> list[tuple[str, int]]:
-        pairs = json.loads(self._local.store.get(SHOWN_BEFORE, "[]"))
-        return [(name, groups) for name, groups in pairs]
 
-    def _remember(self, pair: tuple[str, int]) -> None:
-        if pair not in (pairs := self._shown_before()):
-            self._local.remember({SHOWN_BEFORE: json.dumps([*pairs, pair][-MAX_REMEMBERED:])})
+def why_not_shown(local: LocalPeer, job: Job, name: str, counts: Sequence[int]) -> str:
+    """Say why a score must not leave this peer; '' if it may. `counts` are the numbers of groups of
+    records behind it: in all, and then in each class."""
+    return _why_too_near(local, job, counts[0]) or _why_too_few(local, name, counts)
+
+
+def remember_shown(local: LocalPeer, job: Job, groups: int) -> None:
+    """Note that a score of so many groups of records leaves this peer."""
+    pair = (job.experiment.run, groups)
+    if pair not in (pairs := _shown_before(local)):
+        local.remember({SHOWN_BEFORE: json.dumps([*pairs, pair][-MAX_REMEMBERED:])})
+
+
+def _why_too_near(local: LocalPeer, job: Job, groups: int) -> str:
+    for run_name, groups_before in _shown_before(local):
+        is_near = groups_before and 0 < abs(groups - groups_before) < local.min_records
+        if run_name == job.experiment.run and is_near:
+            return NEAR_COUNT.format(groups_before, groups, local.min_records)
+    return ""
+
+
+def _why_too_few(local: LocalPeer, name: str, counts: Sequence[int]) -> str:
+    groups, *class_counts = counts
+    # `why_withheld` requires enough records of each class. By their names, it exempts the means
+    # over all records. With two classes, even those tell how rare one class is, so pass no name.
+    figure = "" if len(class_counts) == 2 else name
+    return str(why_withheld(figure, local.min_records, groups, class_counts))
+
+
+def _shown_before(local: LocalPeer) -> list[tuple[str, int]]:
+    pairs = json.loads(local.store.get(SHOWN_BEFORE, "[]"))
+    return [(name, groups) for name, groups in pairs]

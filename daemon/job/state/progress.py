@@ -148,6 +148,14 @@ class Position:
         self.has_dropped_out = False
 
 
+@dataclass(frozen=True, slots=True)
+class JointBest:
+    """How the owners' choice of one best model stands (`daemon.job.best`)."""
+
+    every: int  # the owners evaluate the rounds that are multiples of this
+    stale_rounds: int  # from the best model to the newest one that all have scored
+
+
 @dataclass(slots=True)
 class Results:
     """The newest metrics; None: not known yet. Written by `status_metrics`, `best_model` and
@@ -160,6 +168,7 @@ class Results:
     # Why a metric is withheld from the neighbours, by the metric's name.
     not_shared: dict[str, Message] = field(default_factory=dict)
     best: BestFigures | None = None  # round and metrics of the best model (`best_model`)
+    joint_best: JointBest | None = None  # None unless the script has `best` (`joint_choice`)
     last: ModelFigures | None = None  # round and metrics of the last model (`status_metrics`)
     not_chosen: str = ""  # why no best model is chosen at this peer, '' if one is
     # Set after the last round: how many models this peer has exchanged in the merge, and whether

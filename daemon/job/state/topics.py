@@ -85,6 +85,8 @@ UNMIXED = _declare("unmixed", values.ROUND_COUNT, is_stored=True)
 PARTNERS = _declare("partners", values.json_codec(MixedRounds), is_stored=True)
 # A member's scores of the final model of a script's run, after `gossipctl sites --show`.
 SCORES = _declare("scores", values.json_codec(values.Scores), is_stored=True, reveals_metrics=True)
+# A member's scores of the candidates for one best model (`daemon.job.best`).
+BALLOT = _declare("ballot", TEXT, is_stored=True, reveals_metrics=True)
 # The fraction of a member's time that it spent in training steps. It is the member's last notice
 # about a script's run.
 STEPS_SHARE = _declare("steps-share", values.SHARE, is_stored=True)

@@ -113,9 +113,9 @@ def saved_runs(data_dir: Path, only: Iterable[str] | None = None) -> list[SavedR
 def disk_usage(data_dir: Path, run: str = "*") -> int:
     """The size of a run's checkpoints, or of all checkpoints, in bytes."""
     size = 0
-    for path in (data_dir / "checkpoints").glob(f"{run}/*"):
+    for path in (data_dir / "checkpoints").glob(f"{run}/**/*"):
         with contextlib.suppress(OSError):  # the learner may delete old ones at the same time
-            size += path.stat().st_size
+            size += path.stat().st_size if path.is_file() else 0
     return size
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import trio
 
+from daemon.job.best.joint_choice import JointChoice
 from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.life import Activity, State
 from daemon.job.merging.one_model import OneModel
@@ -56,6 +57,7 @@ class Conclusion:
         ending: Ending,
         monitors: Monitors,
         best: BestModel,
+        joint_choice: JointChoice,
         checkpoints: Checkpoints,
         final_models: FinalModels,
         one_model: OneModel,
@@ -77,6 +79,7 @@ class Conclusion:
         self._ending = ending  # knows whether the peers have agreed to end the run
         self._monitors = monitors
         self._best = best
+        self._joint_choice = joint_choice
         self._checkpoints = checkpoints
         self._final_models = final_models  # has the hashes that the members have announced
         # Announces the hash of this peer's model (`post`), and fetches the model that prevails
@@ -135,6 +138,7 @@ class Conclusion:
         why_withheld = self._owners.post()
         if self._exchange.is_all_or_nothing or self._local.ends_with_merge(job):
             await self._one_model.until_confirmed()  # a short wait for the others' hashes
+        best_lines = await self._joint_choice.conclude()
         await self._owners.enter()  # stores who has trained the run
         self._last_complete.on_end()  # enters that saved model into the outcome, or deletes it
 
@@ -145,6 +149,7 @@ class Conclusion:
             end_text = f"{end_text}; {collapse_warning(progress.health.drops).text}"
         report = TimeReport(self._local, job, has_plan=self._has_plan())
         lines = [*report.last_lines(), self._final_models.participation(), why_withheld]
+        lines += best_lines
         if (outcome := self._local.run_table.outcome_of(self._run)) is not None:
             lines += self._warnings_of(outcome)
         for line in filter(None, lines):

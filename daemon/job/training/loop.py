@@ -22,6 +22,7 @@ from dataclasses import dataclass
 
 import trio
 
+from daemon.job.best.joint_choice import JointChoice
 from daemon.job.exchange.interface import Exchange, NeedsGroup, Setup
 from daemon.job.life import TRAINING, Activity, State
 from daemon.job.merging.merge import MergeAtEnd
@@ -112,6 +113,7 @@ class Loop:
         owners: RunOwners,
         optimizers: OptimizerCheck,
         untrained: UntrainedCheck,
+        joint_choice: JointChoice,
         round_lock: trio.Lock,
     ) -> None:
         """`round_lock` is held during each round and during the merge."""
@@ -130,6 +132,7 @@ class Loop:
         self._ledger = ledger  # reserves and counts the budget of differential privacy
         self._optimizers = optimizers
         self._untrained = untrained
+        self._joint_choice = joint_choice
         self._round_lock = round_lock
         self._stage = start.stage
         # A callback that shows in the status that the learner waits for a training script.
@@ -211,6 +214,7 @@ class Loop:
             ending=self._ending,
             monitors=self._monitors,
             best=self._best,
+            joint_choice=joint_choice,
             checkpoints=self._checkpoints,
             final_models=self._final_models,
             one_model=self._one_model,
@@ -308,6 +312,7 @@ class Loop:
         has_advanced = progress.position.round > round_before
         completed_round = progress.position.round if has_advanced else None
         await self._best.see(result)
+        await self._joint_choice.after_round(result)
         are_all_training = self._owners.see_round(result, self._counter.partners())
         await self._last_complete.after_round(
             result.round, self._owners.training, are_all_training=are_all_training
@@ -440,6 +445,7 @@ class Loop:
         else:
             self._monitors.end_warning(OPTIMIZERS)
         await self._untrained.compare(self._optimizers.script, self._optimizers.leader())
+        self._joint_choice.see_script(self._optimizers.script)
 
     async def _warn_of_plan(self) -> None:
         """Warn while a member disturbs the plan."""

@@ -16,6 +16,8 @@ from typing import TypeVar
 
 import trio
 
+from daemon.job.best.candidate_files import STREAM as CANDIDATE
+from daemon.job.best.joint_choice import JointChoice
 from daemon.job.exchange.downloads import Donation, ModelDownloads
 from daemon.job.exchange.edges import ASK
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, STREAM
@@ -158,6 +160,7 @@ class Run:
         self._on_model_loaded()
         self.ledger = Ledger(local, watched, run=run, job=job, owner=start.owner)
         self._owners = RunOwners(local, notices, job)
+        self._joint_choice = JointChoice(local, watched, notices, start)
         self._loop = Loop(
             setup,
             start,
@@ -171,6 +174,7 @@ class Run:
             owners=self._owners,
             optimizers=OptimizerCheck(local, watched, notices, start.posted),
             untrained=UntrainedCheck(local, watched, notices, start.posted),
+            joint_choice=self._joint_choice,
             round_lock=self._round_lock,
         )
 
@@ -205,6 +209,8 @@ class Run:
         """
         self._nursery.start_soon(self._watched.watch)
         self._nursery.start_soon(self._owners.follow)
+        if self._job.trains_script:
+            self._nursery.start_soon(self._joint_choice.follow)
         try:
             data_dir = self._folder.parents[1]
             # Record that a new private run is not affected by a privacy bug of earlier releases.
@@ -296,6 +302,8 @@ class Run:
         # here.
         if want.stream == TENSORS:
             return Blob(version=0, layout=self._configured.layout, weight=0, data=self._tensors)
+        if want.stream.partition(" ")[0] == CANDIDATE:
+            return await self._joint_choice.provide(want.stream)
         # With an all-or-nothing exchange, always serve: a slower member may need a slice of the
         # last secure sum.
         if not self.exchange.is_all_or_nothing:

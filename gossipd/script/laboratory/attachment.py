@@ -109,6 +109,7 @@ class Laboratory:
             "has_single_steps": hello.follows_clock,
             "asked_for_part_at": self._asked_for_part_at,
             "steps": self._wanted_steps,
+            "best": hello.best,
         }
         write_whole(self._folder / PROPOSAL, json.dumps(proposal).encode(), sync="nothing")
         while (attachment := try_to_connect(target, self._trained.weights, hello)) is None:

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.quantities import MAX_FRACTION
 from gossipd.script.hooks.step_hooks import weak_method
+from gossipd.script.metrics.best_model import RECORDS
 from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
 from gossipd.script.metrics.record_count import CountedMetrics, RecordCounter
 from gossipd.script.processes.ranks import Ranks
@@ -55,8 +56,12 @@ class Evaluations:
         evaluate: Callable[[], Metrics] | None,
         models: Sequence[Any] = (),
         ranks: Ranks | None = None,
+        *,
+        counts_records: bool = False,
     ) -> None:
-        """`models` are the torch modules that `evaluate` uses."""
+        """`models` are the torch modules that `evaluate` uses. `counts_records` is true for a
+        script with the argument `best`, whose score is weighted by its records."""
+        self._counts_records = counts_records
         self._evaluate = evaluate
         self._ranks = ranks or Ranks()
         # It estimates the number of records behind an accuracy, which is shared with other peers
@@ -70,7 +75,9 @@ class Evaluations:
         - `figures`: the metrics, by name;
         - `predictions`: the packed outputs and targets, if the script returns any;
         - `counted`: without predictions, a lower bound on the number of records behind the
-          accuracy, if a bound is known.
+          accuracy, if a bound is known;
+        - `records`: with `counts_records` and without predictions, the number of records that the
+          script returns, or else of those that have passed through the model.
 
         If the result cannot be read, this prints why, and `evaluate` is never called again.
         """
@@ -114,6 +121,8 @@ class Evaluations:
         if metrics.get("accuracy", 0.0) > MAX_FRACTION and not self._has_warned_of_scale:
             self._has_warned_of_scale = True
             say(NO_FRACTION.format(metrics["accuracy"]))
+        if self._counts_records and not arrays:
+            return answer | self._count(metrics)
         if not arrays and "accuracy" in metrics:
             if isinstance(result, CountedMetrics):  # a Flower client reports the number itself
                 records = result.records
@@ -132,6 +141,16 @@ class Evaluations:
             self._evaluate = None
             say(f"evaluate: {error}; the network's metrics have no further evaluation")
         return answer
+
+    def _count(self, metrics: dict[str, float]) -> dict[str, int]:
+        """Return the fields `records` and `counted`, and take RECORDS out of the metrics."""
+        if (records := metrics.pop(RECORDS, None)) is None:
+            counter = self._record_counter
+            counted = counter.min_records(metrics["accuracy"]) if "accuracy" in metrics else 0
+            return {"records": counter.records, "counted": counted}
+        if not (records.is_integer() and records >= 0):
+            raise Refused(f'evaluate has to return a count as "{RECORDS}", not {records}')
+        return {"records": int(records), "counted": int(records)}
 
 
 class LateEvaluations:

@@ -47,7 +47,7 @@ class RecordCounter:
         """`models` are torch modules."""
         self._models = models
         self._rows = 0  # the rows that passed through the model in the last evaluation
-        self._max_records = 0  # the sum of their batch sizes
+        self.records = 0  # the sum of their batch sizes
         self._max_denominator = 0  # the highest estimate with this number of rows
 
     @contextlib.contextmanager
@@ -62,7 +62,7 @@ class RecordCounter:
                 stack.enter_context(watching_calls(model, counter.add))
             yield
         # With several models, the one that has seen the most rows counts.
-        rows, self._max_records = max((counter.rows, counter.records) for counter in counters)
+        rows, self.records = max((counter.rows, counter.records) for counter in counters)
         if rows != self._rows:
             self._rows = rows
             self._max_denominator = 0
@@ -80,7 +80,7 @@ class RecordCounter:
             candidate for candidate in range(1, self._rows + 1) if _is_fraction(accuracy, candidate)
         )
         self._max_denominator = max(self._max_denominator, denominator)
-        return min(self._max_denominator, self._max_records)
+        return min(self._max_denominator, self.records)
 
 
 def _is_fraction(value: float, denominator: int) -> bool:

@@ -109,7 +109,8 @@ def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> 
     names = welcome.segment_names or released_names(
         has_delay=len(channel.segments) > 1, corrects=welcome.corrects_gradients
     )
-    segments = Segments.map(dict(zip(names, channel.segments, strict=True)), size_bytes)
+    descriptors = {name: channel.segments.pop(0) for name in names}
+    segments = Segments.map(descriptors, size_bytes)
     return Attachment(welcome, channel, segments)
 
 

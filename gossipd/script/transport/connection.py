@@ -122,6 +122,15 @@ class Connection:
             if (message := preemption.receive(channel, ASK_S)) is not None:
                 return message
 
+    def take_vector(self) -> memoryview | None:
+        """Read the file that came with the last message; None in all processes but the first."""
+        if self._channel is None:
+            return None
+        with open(self._channel.segments.pop(0), "rb") as file:
+            vector = memoryview(bytearray(os.fstat(file.fileno()).st_size))
+            file.readinto(vector)
+        return vector
+
     def send(self, kind: str, **fields: Any) -> None:
         """Send the learner a message. A preempted script never says that its training `ends`,
         because the job would end for good once all scripts have said so.

@@ -61,6 +61,8 @@ class Hello:
     """In a private script, the probability that a record is in a step; else 0."""
     evaluates: bool = False
     """Whether the script has a function `evaluate`."""
+    best: str = ""
+    """The metric by which the owners choose a model, after "+" or "-"; '' for no such choice."""
     counts_optimizer_steps: bool | None = None
     """True if the optimizer's steps are counted; false if the calls of `peer.step` are."""
     follows_clock: bool | None = None
@@ -122,6 +124,7 @@ class Welcome:
     """Whether the script may send `folder`, which says how a Hugging Face model is exported."""
     compares_properties: bool = False
     compares_optional_properties: bool = False
+    chooses_best: bool = False
 
     @classmethod
     def from_message(cls, message: Message) -> Welcome:
@@ -172,6 +175,7 @@ _HELLO_KEYS: _Keys = {
     "batch_size": ("batch_size", int),
     "rate": ("sampling_rate", float),
     "evaluates": ("evaluates", bool),
+    "best": ("best", str),
     "real_steps": ("counts_optimizer_steps", bool),
     "by_clock": ("follows_clock", bool),
     "uncorrected": ("why_uncorrected", str),
@@ -198,6 +202,7 @@ _WELCOME_KEYS: _Keys = {
     "folders": ("accepts_folder", bool),
     "compares": ("compares_properties", bool),
     "meanings": ("compares_optional_properties", bool),
+    "chooses": ("chooses_best", bool),
 }
 
 

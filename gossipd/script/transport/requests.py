@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, fields
 
 from gossipd.script.model.tensors import Ranges
@@ -86,7 +87,29 @@ class Undo:
 
 @dataclass(frozen=True, slots=True)
 class Evaluate:
-    """Evaluate the model."""
+    """Evaluate the model, or the candidate with this key, whose file comes with the message."""
+
+    candidate: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Keep:
+    """The model has become the candidate `key`. Of the earlier ones, only `kept` remain."""
+
+    key: str
+    kept: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Best:
+    """The owners have chosen the candidate `key`, whose file comes with the message.
+    `gossipd.script.metrics.best_model.BestModel` explains the other fields."""
+
+    key: str
+    round: int
+    metric: str
+    score: float
+    owners: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,14 +149,17 @@ class Closed:
 
 
 Request = (
-    Turn | Snapshot | Proceed | Undo | Evaluate | Pause | Resume | Say | Refuse | Finish | Closed
-)
+    Turn | Snapshot | Proceed | Undo | Evaluate | Keep | Best | Pause | Resume | Say | Refuse
+    | Finish | Closed
+)  # fmt: skip
 _TYPES: dict[str, type[Request]] = {
     "turn": Turn,
     "write": Snapshot,
     "proceed": Proceed,
     "undo": Undo,
     "evaluate": Evaluate,
+    "keep": Keep,
+    "best": Best,
     "pause": Pause,
     "resume": Resume,
     "say": Say,

@@ -23,6 +23,7 @@ from typing import Protocol, assert_never
 
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.hooks.private_steps import PrivateTraining
+from gossipd.script.metrics.best_model import BestModel, Candidates
 from gossipd.script.metrics.evaluations import Evaluations
 from gossipd.script.processes.preemption import is_preempted
 from gossipd.script.processes.ranks import Ranks
@@ -31,8 +32,10 @@ from gossipd.script.runs.end_warnings import EndWarnings
 from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment, Connection
 from gossipd.script.transport.requests import (
+    Best,
     Evaluate,
     Finish,
+    Keep,
     Proceed,
     Received,
     Refuse,
@@ -83,6 +86,7 @@ class Turns:
         *,
         handover: Handover,
         evaluations: Evaluations,
+        candidates: Candidates,
         ranks: Ranks,
         optimizers: Optimizers | None,
         privately: PrivateTraining | None,
@@ -98,6 +102,7 @@ class Turns:
         self._connection = connection
         self._handover = handover
         self._evaluations = evaluations
+        self._candidates = candidates
         self._ranks = ranks
         self._privately = privately  # None without differential privacy
         self._end_warnings = end_warnings
@@ -371,8 +376,18 @@ class Turns:
             case Undo():
                 self._handover.undo()
                 self._connection.send("undone")
-            case Evaluate():
-                self._connection.send("figures", **self._evaluate())
+            case Evaluate(candidate):
+                answer = self._evaluate_candidate(candidate) if candidate else self._evaluate()
+                self._connection.send("figures", **answer)
+            case Keep(key, kept):
+                self._candidates.keep(key, kept)
+            case Best(key, round, metric, score, owners):
+                self._candidates.take_best(
+                    BestModel(round, metric, score, tuple(owners)),
+                    key,
+                    self._connection.take_vector(),
+                    has_buffers=self._attachment.welcome.exchanges_buffers,
+                )
             case Say(reason):
                 say(reason)
             case Refuse(reason):
@@ -401,7 +416,15 @@ class Turns:
         """
         if self._state.phase is not Phase.EXCHANGING or not self.steps.taken:
             return self._evaluations.answer_together()
-        with self._handover.showing_shared_model(self._attachment):
+        segments = self._attachment.segments
+        return self._evaluate_vector(segments.model if segments else None)
+
+    def _evaluate_candidate(self, key: str) -> Message:
+        with self._candidates.showing_personal(key):
+            return self._evaluate_vector(self._connection.take_vector())
+
+    def _evaluate_vector(self, vector: memoryview | None) -> Message:
+        with self._handover.showing(self._attachment, vector):
             self._shows_shared_model = True
             try:
                 return self._evaluations.answer_together()

@@ -257,13 +257,12 @@ class Handover:
         self._mixing_samples = None
 
     @contextmanager
-    def showing_shared_model(self, attachment: Attachment) -> Iterator[None]:
-        """Load the segment `model` for this block, and restore the script's weights afterwards."""
+    def showing(self, attachment: Attachment, vector: memoryview | None) -> Iterator[None]:
+        """Load another model for this block, and restore the script's weights afterwards."""
         buffers = attachment.welcome.exchanges_buffers
-        shared = attachment.segments.model if attachment.segments else None
-        own = None if shared is None else memoryview(bytearray(shared.nbytes))
+        own = None if vector is None else memoryview(bytearray(vector.nbytes))
         self._weights.write(own, buffers=buffers)
-        self._weights.replace(shared, buffers=buffers)
+        self._weights.replace(vector, buffers=buffers)
         try:
             yield
         finally:

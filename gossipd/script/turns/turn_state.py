@@ -32,9 +32,11 @@ from typing import assert_never
 
 from gossipd.script.model.tensors import Ranges
 from gossipd.script.transport.requests import (
+    Best,
     Closed,
     Evaluate,
     Finish,
+    Keep,
     Pause,
     Proceed,
     Received,
@@ -141,7 +143,9 @@ class Do(Enum):
 
 
 Event = Script | TurnDone | Received
-Effect = Do | Apply | Turn | Snapshot | Proceed | Undo | Evaluate | Say | Refuse | Finish
+Effect = (
+    Do | Apply | Turn | Snapshot | Proceed | Undo | Evaluate | Keep | Best | Say | Refuse | Finish
+)
 Transition = tuple[State, list[Effect]]
 
 # The phase that follows once the learner has accepted or undone a turn.
@@ -210,7 +214,7 @@ def _answer(state: State, request: Request | None) -> Transition:
             return state, [request]
         case Snapshot() | Proceed() | Undo():
             return replace(state, phase=_AFTER_VERDICT.get(state.phase, state.phase)), [request]
-        case Evaluate() | Say():
+        case Evaluate() | Keep() | Best() | Say():
             return state, [request]
         case Pause() | Resume():
             return replace(state, is_paused=isinstance(request, Pause)), []

@@ -76,6 +76,7 @@ class Proposal:
     has_single_steps: bool  # whether it can stop after any step; a Flower client cannot
     asked_for_part_at: float  # the Unix time of its `gossipd.part` or `gossipd.split`; 0 for never
     steps: int  # the number of steps that it wants; 0 if that is unknown
+    best: str = ""  # its argument `best`, with the sign
 
     @classmethod
     def read(cls, folder: Path) -> Proposal:
@@ -100,6 +101,8 @@ class Owner(ScriptTrainer):
         self.step_times_s: list[float] = []  # for each turn, the duration of one step
         self.guard_warnings: list[str] = []
         self.last_metrics: dict[str, float] = {}  # from the last evaluation
+        # Each evaluation, with the rounds that were done then.
+        self.evaluations: list[tuple[int, Evaluation]] = []
         self._pool = pool
         self._gradients: Tensor | None = None  # the script's shared memory, if the run pools
         self._scoring = scoring_of(job, NO_RECORDS)
@@ -200,7 +203,9 @@ class Owner(ScriptTrainer):
             raise self._failure()
         evaluation = scored(evaluations[0], self._scoring, NO_RECORDS)
         self.last_metrics = evaluation.metrics
-        return [replace(evaluation, predictions=None)]
+        evaluation = replace(evaluation, predictions=None)
+        self.evaluations.append((self._round + self.turn.span - 1, evaluation))
+        return [evaluation]
 
     def _failure(self) -> LearnerError:
         """Return the error that explains why the script does not answer."""

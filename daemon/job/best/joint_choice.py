@@ -1,0 +1,443 @@
+"""Takes this peer through the choice of one best model, by the rules of `ballots`.
+
+The loop calls `see_script` before a round, `after_round` after it, and `conclude` at the end. The
+task `follow` fetches candidates meanwhile, so no round waits for a download.
+
+Rules kept here:
+- the learner is asked only between rounds, or after the end;
+- the best model so far is exported at once, so it is there after a stop or a crash too;
+- a script finishes only when all voters have the verdict's file, because its daemon may end with
+  it. That wait ends if nothing happens for QUIET_S;
+- a failure of the choice is reported, and never ends the training.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from typing import cast
+
+import trio
+
+from daemon.job.best.ballots import BALLOT, Ballot, Candidate, Place, Tally, Verdict, rounds_between
+from daemon.job.best.candidate_files import BEST_SINCE, CandidateFiles
+from daemon.job.best.own_ballot import OwnBallot
+from daemon.job.exchange.inbox import BYTES_PER_VALUE
+from daemon.job.monitors.best_model import FILE, show_best
+from daemon.job.posting.notices import Notices
+from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.progress import JointBest
+from daemon.job.state.round_result import RoundResult
+from daemon.job.training.configuration import Start
+from daemon.job_commands import text_with_job
+from gossipd.api.metrics import BestFigures
+from gossipd.system.files import remove
+from gossipd.tasks.metrics import shown, title_of
+from learner.metadata.model_figures import SAME, TOO_GOOD, model_figures
+from learner.protocol.candidates import CHOSEN, FOLDER
+from learner.protocol.messages import (
+    CandidateScored,
+    ChooseCandidate,
+    Exported,
+    KeepCandidate,
+    ScoreCandidate,
+    ScriptTold,
+    TellScript,
+)
+from overlay.transfer.data_link import Blob, FetchFailed
+
+# With more files than this, the voters that have not answered for the oldest are not waited for.
+MAX_HELD = 8
+QUIET_S = 120.0  # a guess at how much longer than this peer the others evaluate and fetch a model
+RETRY_S = 2.0  # between two attempts to fetch a file
+NO_METRIC = 'best="{0}" has no effect: `evaluate` has returned no finite {0}. It has returned: {1}'
+NONE_CHOSEN = "no best model was chosen, because no owner has shown a score of a joint model"
+NOT_CONFIRMED = "{} did not confirm this choice in time, and may have another best model"
+NOT_RECEIVED = (
+    "the others have chosen the model of round {}, but none has given it to this peer. Export it at"
+    " a partner"
+)
+
+
+class JointChoice:
+    """This peer's part in the choice of one run."""
+
+    def __init__(self, local: LocalPeer, learner: Learner, notices: Notices, start: Start) -> None:
+        configured = start.configured
+        self._local = local
+        self._learner = learner
+        self._notices = notices
+        self._run = start.posted.run
+        self._folder = start.folder
+        self._me = local.overlay.my_id
+        self._own = OwnBallot(
+            local, notices, start.posted.job, run=self._run, layout=configured.layout
+        )
+        self._files = CandidateFiles(
+            local,
+            start.folder,
+            layout=configured.layout,
+            size_bytes=BYTES_PER_VALUE * configured.dimension,
+        )
+        self._lock = trio.Lock()  # held while the ballot and the files change
+        self._has_concluded = False
+        self._exported: Verdict | None = None  # what the file of the best model has
+        self._closed_round = 0  # of the newest candidate that was closed
+        self._round_s = 0.0  # of the last round without an evaluation
+        self._cost_s = 0.0  # of the last candidate, with the scoring of fetched ones since
+        self._has_score = False  # whether the script's last evaluation gave a score
+        self._rescored: set[Place] = set()  # the candidates that were scored from their files
+        self._said: set[str] = set()
+        self._show()
+
+    @property
+    def _ballot(self) -> Ballot:
+        assert self._own.value is not None
+        return self._own.value
+
+    def _ballots(self) -> dict[str, Ballot]:
+        """Return the ballots that fit this peer's, including its own."""
+        own = self._ballot
+        ballots = self._notices.read(BALLOT, self._run) | {self._me: own}
+        return {
+            voter: ballot
+            for voter, ballot in ballots.items()
+            if (ballot.by, ballot.layout) == (own.by, own.layout)
+        }
+
+    def _tally(self, *, awaited: set[str] | None = None) -> Tally:
+        local = self._local
+        live = local.trainers.live_others() | {self._me}
+        if awaited is None:
+            awaited = (live - local.members.left_out) | {self._me}
+        return Tally(self._ballots(), live=live, awaited=awaited)
+
+    # The loop's calls. They raise LearnerDied.
+
+    def see_script(self, script: ScriptTold) -> None:
+        """Begin or end this peer's part, as its script's argument `best` says."""
+        by = "" if self._own.value is None else self._ballot.by
+        if script.is_attached and script.best != by:
+            self._own.begin(script.best)
+            self._own.publish()
+            self._forget_best()
+            self._show()
+
+    async def after_round(self, result: RoundResult) -> None:
+        """Offer the round's model if it was evaluated, and take in the others' answers."""
+        if self._own.value is None:
+            return
+        async with self._lock:
+            self._has_concluded = False
+            self._own.change(has_ended=False, verdict=None)
+            round_s = result.round_s or 0.0
+            if (evaluation := result.evaluation) is None:
+                self._round_s = round_s / result.span
+                await self._advance()
+                return
+            began = trio.current_time()
+            # A round that is repeated after a restart keeps its first model, which may be the best.
+            if self._ballot.entry_at(Place(result.round)) is None:
+                await self._offer(Place(result.round))
+            cost_s = self._cost_s + evaluation.seconds + trio.current_time() - began
+            self._cost_s = 0.0
+            round_s = self._round_s or (round_s - evaluation.seconds) / result.span
+            self._own.change(every=rounds_between(cost_s, round_s))
+            await self._advance()
+            metrics = evaluation.last.get("figures", {})
+            if metrics and self._ballot.by[1:] not in metrics.keys() | evaluation.figures.keys():
+                await self._say_once(NO_METRIC.format(self._ballot.by[1:], ", ".join(metrics)))
+
+    async def conclude(self) -> list[str]:
+        """Offer the final model, and wait for the verdict. Returns lines for the script's owner."""
+        if self._own.value is None and self._notices.read(BALLOT, self._run):
+            # A peer that has joined during the merge has had no round.
+            self.see_script((await self._learner.call(TellScript(""), ScriptTold))[0])
+        if self._own.value is None:
+            return []
+        async with self._lock:
+            if self._ballot.verdict is None:
+                await self._offer(Place(self._local.progress.position.round, is_final=True))
+                self._own.change(has_ended=True)
+        await self._await_verdict()
+        self._has_concluded = True
+        self._local.touch()
+        return self._last_lines()
+
+    async def _await_verdict(self) -> None:
+        ballots = None
+        changed_at = trio.current_time()
+        while True:
+            async with self._lock:
+                await self._advance()
+            tally = self._tally()
+            verdict = tally.verdict()
+            if all(tally.ballots[voter].verdict == verdict for voter in tally.awaited) and (
+                verdict is not None or tally.is_complete
+            ):
+                return
+            now = trio.current_time()
+            if tally.ballots != ballots:
+                ballots = tally.ballots
+                changed_at = now
+            elif now > max(changed_at, self._files.active_at) + QUIET_S:
+                break
+            else:
+                await self._until_news()
+        # Choose among the voters that have ended, by the candidates that all of them have scored.
+        ended = {voter for voter in tally.awaited if tally.ballots[voter].has_ended}
+        tally = self._tally(awaited=ended | {self._me})
+        async with self._lock:
+            if self._ballot.verdict is None and (best := tally.best()) is not None:
+                await self._export_own_copy(best, tally)
+
+    async def _until_news(self) -> None:
+        # A change during this task's last await has not woken it, so do not wait for long.
+        with trio.move_on_after(RETRY_S):
+            await self._local.news()
+
+    # The background.
+
+    async def follow(self) -> None:
+        """Fetch the files that this peer lacks, and after its end follow a verdict that prevails.
+        Runs until cancelled. Raises LearnerDied."""
+        while True:
+            if self._own.value is None:
+                await self._local.news()
+                continue
+            version = self._notices.version(BALLOT.name)
+            if self._has_concluded:
+                async with self._lock:
+                    await self._advance()
+            tally = self._tally()
+            lacking = [sha256 for sha256 in self._wanted(tally) if not self._files.has(sha256)]
+            is_settled = self._has_concluded and version == self._notices.version(BALLOT.name)
+            if not lacking:
+                await (self._local.news() if is_settled else self._until_news())
+            elif await self._fetch_any(lacking, tally):
+                self._local.touch()
+            else:
+                await trio.sleep(RETRY_S)
+
+    async def _fetch_any(self, lacking: list[str], tally: Tally) -> bool:
+        try:
+            for sha256 in lacking:
+                if await self._files.fetch(sha256, tally.donors(sha256)):
+                    return True
+        except OSError as error:
+            self._report_failure(error)
+            await trio.sleep(QUIET_S)  # each attempt costs a download
+        return False
+
+    async def provide(self, stream: str) -> Blob:
+        """Serve a neighbour's request for a candidate. Raises FetchFailed."""
+        sha256 = stream.partition(" ")[2]
+        if self._own.value is None or sha256 not in self._ballot.held_files():
+            raise FetchFailed("this peer does not hold that candidate")
+        places = [entry.place for entry in self._ballot.entries if entry.sha256 == sha256]
+        place = max(places, default=Place(self._local.progress.position.round))
+        return await self._files.provide(sha256, round=place.round)
+
+    # One step of the choice.
+
+    def _wanted(self, tally: Tally) -> list[str]:
+        """List the files that this peer needs: the verdict's, or else those to score."""
+        if self._ballot.has_ended and (verdict := tally.verdict()) is not None:
+            return [verdict.sha256]
+        return [candidate.sha256 for candidate in self._unanswered(tally)]
+
+    def _unanswered(self, tally: Tally) -> list[Candidate]:
+        if self._ballot.verdict is not None:
+            return []
+        # The model of this round and later ones may yet become this peer's own.
+        before = math.inf if self._ballot.has_ended else self._local.progress.position.round
+        return [
+            candidate
+            for candidate in tally.candidates
+            if candidate.place.round < before
+            and (self._lacks_answer(candidate) or self._may_score_again(candidate))
+        ]
+
+    def _lacks_answer(self, candidate: Candidate) -> bool:
+        own = self._ballot.entry_at(candidate.place)
+        # A file is scored once, even if its donor's sketch of it is wrong.
+        has_scored_file = own is not None and own.sha256 == candidate.sha256
+        return self._me not in candidate.answers and not has_scored_file
+
+    def _may_score_again(self, candidate: Candidate) -> bool:
+        """Whether this peer had no score then, as without a script, and has scores now."""
+        lacks_score = self._me not in candidate.scorers
+        return lacks_score and self._has_score and candidate.place not in self._rescored
+
+    async def _advance(self) -> None:
+        """Score the files that have arrived, export the best model, and drop the beaten ones."""
+        for candidate in self._unanswered(self._tally()):
+            if self._files.has(candidate.sha256):
+                await self._score(candidate)
+        tally = self._tally()
+        verdict = tally.verdict() if self._ballot.has_ended else None
+        if verdict is not None:
+            if self._files.has(verdict.sha256) and await self._export(verdict):
+                self._own.change(verdict=verdict)
+        elif self._ballot.verdict is None and (best := tally.best()) is not None:
+            await self._export_own_copy(best, tally)
+        self._drop_beaten()
+        self._own.publish()
+        self._show()
+        if self._own.warning:
+            await self._say_once(self._own.warning)
+
+    async def _offer(self, place: Place) -> None:
+        kept = tuple(entry.place.key for entry in self._ballot.entries if entry.is_held)
+        try:
+            scored, _ = await self._learner.call(KeepCandidate(place.key, kept), CandidateScored)
+        except LearnerFailed as error:
+            self._report_failure(error)
+            return
+        if scored.sha256:
+            self._has_score = self._own.enter(place, scored)
+
+    async def _score(self, candidate: Candidate) -> None:
+        began = trio.current_time()
+        command = ScoreCandidate(candidate.place.key, candidate.sha256)
+        try:
+            scored, _ = await self._learner.call(command, CandidateScored)
+        except LearnerFailed as error:
+            self._report_failure(error)
+            self._files.delete(candidate.sha256)
+            return
+        self._has_score = self._own.enter(candidate.place, scored)
+        if self._has_score:
+            self._rescored.add(candidate.place)
+        self._cost_s += trio.current_time() - began
+
+    async def _export_own_copy(self, best: Candidate, tally: Tally) -> None:
+        """Export a choice that is not final, for which the others' bits are worth no download."""
+        own = self._ballot.entry_at(best.place)
+        if own is not None and own.is_held and self._me in best.answers:
+            await self._export(tally.as_verdict(Candidate(best.place, own.sha256, best.answers)))
+
+    async def _export(self, verdict: Verdict) -> bool:
+        """Make a candidate the run's best model. Returns whether it is."""
+        if verdict == self._exported:
+            return True
+        owners = tuple(sorted(map(self._local.name_of, verdict.owners)))
+        command = ChooseCandidate(
+            key=verdict.place.key,
+            sha256=verdict.sha256,
+            path=str(self._folder / FILE),
+            round=verdict.place.round,
+            metric=self._ballot.by[1:],
+            score=verdict.score,
+            owners=owners,
+        )
+        try:
+            await self._learner.call(command, Exported)
+        except LearnerFailed as error:
+            self._report_failure(error)
+            if error.kind == "checkpoint":  # the file is damaged, so fetch it again
+                self._files.delete(verdict.sha256)
+            return False
+        self._exported = verdict
+        show_best(self._local, _figures_of(command, self._ballot.by, self._run))
+        return True
+
+    def _drop_beaten(self) -> None:
+        tally = self._tally()
+        held = [entry for entry in self._ballot.entries if entry.is_held]
+        judge = self._tally(awaited=set()) if len(held) > MAX_HELD else tally
+        dropped = {
+            candidate.place
+            for candidate in judge.candidates
+            if judge.is_beaten_for_good(candidate, holder=self._me)
+        }
+        dropped |= {entry.place for entry in held if not self._files.has(entry.sha256)}
+        if (newest := tally.newest_closed()) is not None:
+            self._closed_round = max(self._closed_round, newest.round)
+        # A verdict that was given alone may still be overruled, so its rivals stay until then.
+        if self._ballot.verdict is not None and not tally.undecided:
+            dropped = {entry.place for entry in held}
+        held_elsewhere = {
+            entry.place
+            for voter, ballot in tally.ballots.items()
+            for entry in ballot.entries
+            if entry.is_held and voter != self._me
+        }
+        self._own.let_go(dropped, still_needed=held_elsewhere)
+        if dropped:
+            exported = () if self._exported is None else (self._exported.sha256,)
+            self._own.publish()  # first, so that no crash leaves a ballot with deleted files
+            self._files.keep_only({*self._ballot.held_files(), *self._wanted(tally), *exported})
+
+    # What the owner sees.
+
+    def _show(self) -> None:
+        """Tell the schedule of evaluations and `training.patience` how the choice stands."""
+        joint = None
+        if self._own.value is not None:
+            best_round = (
+                self._closed_round if self._exported is None else self._exported.place.round
+            )
+            joint = JointBest(self._tally().every, stale_rounds=self._closed_round - best_round)
+        self._local.progress.results.joint_best = joint
+
+    def _forget_best(self) -> None:
+        """Delete a best model that was chosen in another way."""
+        self._exported = None
+        self._files.keep_only(())
+        for path in (self._folder / FILE, self._folder / FOLDER / CHOSEN):
+            with contextlib.suppress(OSError):  # the next choice replaces it
+                remove(path)
+        show_best(self._local, None)
+
+    def _last_lines(self) -> list[str]:
+        local = self._local
+        tally = self._tally()
+        verdict = tally.verdict()
+        lines = []
+        if verdict is not None and verdict != self._ballot.verdict:
+            lines.append(NOT_RECEIVED.format(verdict.place.round))
+        if self._exported is None or (best := local.progress.results.best) is None:
+            return lines or [NONE_CHOSEN]
+        line = (
+            f"the best model is that of round {best['round']}: {best['text']}. Load it with"
+            " peer.load_best(), or: gossipctl model export --best FILE"
+        )
+        lines.append(text_with_job(line, local.added_name))
+        if late := tally.undecided - {self._me}:
+            lines.append(NOT_CONFIRMED.format(local.names_of(late)))
+        for peer in sorted(local.trainers.live_others() - tally.ballots.keys()):
+            is_older = peer in local.overlay.links and local.overlay.version_of(peer) < BEST_SINCE
+            cause = "its gossipd is older" if is_older else "it has no script with the same `best`"
+            lines.append(f"{local.name_of(peer)} has no part in this choice: {cause}")
+        return lines
+
+    async def _say_once(self, text: str) -> None:
+        if text not in self._said:
+            self._said.add(text)
+            number = self._local.progress.position.round
+            self._local.report("train.warning", {"kind": "best", "round": number, "reason": text})
+            await self._learner.call(TellScript("say", text), ScriptTold)
+
+    def _report_failure(self, error: Exception) -> None:
+        reason = f"a candidate for the best model: {error}"
+        if reason not in self._said:
+            self._said.add(reason)
+            self._local.report("checkpoint.failed", {"reason": reason})
+
+
+def _figures_of(chosen: ChooseCandidate, by: str, run: str) -> BestFigures:
+    """Describe the best model for the status. `by` is its metric with the sign."""
+    name = chosen.metric
+    figures = model_figures(chosen.round, {name: chosen.score}, chosen_on=SAME)
+    text = f"{title_of(name)} {shown(name, chosen.score)} on the records of"
+    return cast("BestFigures", figures) | {
+        "text": f"{text} {', '.join(chosen.owners)}; {TOO_GOOD}",
+        "run": run,
+        "score": chosen.score if by.startswith("+") else -chosen.score,
+        "by": name,
+        "owners": list(chosen.owners),
+        "test_loss": chosen.score if name == "loss" else None,
+        "accuracy": chosen.score if name == "accuracy" else None,
+    }

@@ -1,0 +1,130 @@
+"""The script's part in choosing one best model with the other owners (`attach(best=…)`).
+
+The daemons choose (`daemon.job.best`). A *candidate* is a joint model that they keep as a file,
+under a key that names its round. The script scores candidates, and gets the chosen one at the end.
+
+Personal tensors never reach the daemon. So the script keeps a copy of them for each candidate, on
+the CPU, as long as its process lives.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.optimization.optimizer_state import ExactCopy
+from gossipd.script.terminal import say
+
+MAX_NAME_LENGTH = 60  # as for all metrics
+RECORDS = "records"  # the key under which `evaluate` may return its number of records
+# A name with one of these words is probably better if it is lower, so its sign is not guessed.
+MAY_BE_LOWER = re.compile(
+    r"loss|err|perplexity|distance|hausdorff|(?<![a-z])(r?mse|mae|nll|ppl|[wc]er|fid)(?![a-z])",
+    re.IGNORECASE,
+)
+LATER_PERSONAL = (
+    "this script has started after round {}, so the best model comes with personal tensors of a"
+    " later round"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class BestModel:
+    """The model that the owners have chosen together.
+
+    - `round`: the rounds that have trained it;
+    - `metric`, `score`: the owners' mean by which it was chosen, weighted by their records;
+    - `owners`: the names of the owners whose scores are in that mean.
+    """
+
+    round: int
+    metric: str
+    score: float
+    owners: tuple[str, ...]
+
+
+def signed_metric(best: object, *, evaluates: bool) -> str:
+    """Return the argument `best` with a sign: "+" if higher is better, else "-". '' stays ''.
+    Raises TypeError, ValueError."""
+    if not isinstance(best, str):
+        raise TypeError(f'best names a metric of evaluate, as in best="accuracy", not {best!r}')
+    if not best:
+        return ""
+    from gossipd.tasks.metrics import METRICS, is_larger_better
+
+    name = best[1:] if best[0] in "+-" else best
+    if not 0 < len(name) <= MAX_NAME_LENGTH or name == RECORDS:
+        raise ValueError(f'best={best!r} names no metric; write, for example, best="accuracy"')
+    if not evaluates:
+        raise ValueError(
+            f"best={best!r} needs `evaluate`, a function that returns that metric. A Trainer of"
+            " Hugging Face or Lightning needs a validation set"
+        )
+    if name != best:
+        return best
+    if name not in (*METRICS, "loss") and MAY_BE_LOWER.search(name):
+        raise ValueError(
+            f'write best="-{name}" if a lower {name} is better, or best="+{name}" if a higher one'
+        )
+    return f"+{name}" if is_larger_better(name) else f"-{name}"
+
+
+class Candidates:
+    """The personal tensors that belong to each candidate, and the chosen model."""
+
+    def __init__(self, trained: TrainedModel) -> None:
+        self.best: BestModel | None = None
+        self._trained = trained
+        self._personal: dict[str, list[ExactCopy]] = {}  # by the candidate's key
+        self._best_key = ""
+        self._best_vector: memoryview | None = None  # None in all processes but the first
+        self._has_buffers = False
+
+    def keep(self, key: str, kept: Sequence[str]) -> None:
+        """Copy the personal tensors for a new candidate. Drop all other copies but the `kept`."""
+        self._personal = {old: copies for old, copies in self._personal.items() if old in kept}
+        self._personal[key] = ExactCopy.of_all(self._personal_tensors())
+
+    @contextlib.contextmanager
+    def showing_personal(self, key: str) -> Iterator[None]:
+        """Load a candidate's personal tensors for this block. A candidate from before this script
+        gets the current ones."""
+        tensors = self._personal_tensors()
+        current = ExactCopy.of_all(tensors)
+        _write(self._personal.setdefault(key, current), tensors)
+        try:
+            yield
+        finally:
+            _write(current, tensors)
+
+    def take_best(
+        self, best: BestModel, key: str, vector: memoryview | None, *, has_buffers: bool
+    ) -> None:
+        """Remember the chosen candidate for `load_best`."""
+        self.best = best
+        self._best_key = key
+        self._best_vector = vector
+        self._has_buffers = has_buffers
+
+    def load_best(self) -> None:
+        """Load the chosen candidate into the script's model. All processes call this."""
+        assert self.best is not None
+        self._trained.weights.replace(self._best_vector, buffers=self._has_buffers)
+        tensors = self._personal_tensors()
+        if self._best_key in self._personal:
+            _write(self._personal[self._best_key], tensors)
+        elif tensors:
+            say(LATER_PERSONAL.format(self.best.round))
+
+    def _personal_tensors(self) -> list[Any]:
+        personal = self._trained.declared.personal().values()
+        return [tensor for tensor in personal if hasattr(tensor, "detach")]  # not other arrays
+
+
+def _write(copies: Sequence[ExactCopy], tensors: Sequence[Any]) -> None:
+    for copy, tensor in zip(copies, tensors, strict=False):  # a lazy layer may have added one
+        copy.write_to(tensor)
