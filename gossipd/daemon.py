@@ -14,13 +14,19 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from gossipd.averaging import GRACE_S, TIMEOUT_S, Average, average, last_mean
-from gossipd.client import Target, call, locate
+from gossipd.client import UNREACHABLE, ControlError, Target, call, laboratory_folder, locate
 
 if TYPE_CHECKING:
     from gossipd.api.calls import CallMethod
     from gossipd.api.events import Event
 
 T = TypeVar("T")
+
+IN_LABORATORY = (
+    "a simulated owner has no daemon, and so no `average`. To standardize inputs by all owners'"
+    " statistics, keep these in the model (gossipd manual guide). Or try the script with real"
+    " daemons: gossipd local SCRIPT"
+)
 
 
 def _typed_by_method(function: Callable[..., Any]) -> CallMethod:
@@ -134,6 +140,8 @@ def connect(
 
     Calls refer to `job`, by default the job that the daemon trains.
     """
+    if laboratory_folder() is not None:
+        raise ControlError(UNREACHABLE, IN_LABORATORY)
     daemon = Daemon(locate(data_dir=data_dir, url=url, timeout_s=timeout_s, job=job))
     daemon.target.connect().close()
     return daemon

@@ -1,6 +1,8 @@
 """Starts the owner's script as a child process, and restarts it after a crash.
 
-The command in `learner.script` runs whenever the learner waits for a script.
+The command in `learner.script` runs whenever the learner waits for a script. After a finished run,
+it also starts with a leader's script that uses `average`, because that call may come before the
+next run, and waits for this script.
 
 Rules kept here:
 - a script that crashes after its first turn has begun is started again, after a growing delay;
@@ -24,8 +26,10 @@ import trio
 from daemon.config.settings import Config
 from daemon.job.life import Activity, State
 from daemon.job.posting.board import JobBoard
+from daemon.job.posting.notices import Notices
 from daemon.job.processes.process_log import bound_log, last_line
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.topics import AVERAGES, SCRIPT, STARTING
 from gossipd.cores import script_thread_variables
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from gossipd.script_path import script_path_variables
@@ -50,12 +54,20 @@ class ScriptProcess:
     """Starts and ends the training script of one peer."""
 
     def __init__(
-        self, local: LocalPeer, board: JobBoard, config: Config, *, may_run: Callable[[], bool]
+        self,
+        local: LocalPeer,
+        board: JobBoard,
+        config: Config,
+        notices: Notices,
+        *,
+        may_run: Callable[[], bool],
     ) -> None:
         """`may_run` returns whether the job may run here."""
         self._may_run = may_run
         self._local = local
         self._board = board
+        self._notices = notices
+        self._followed_start = 0  # the last result of `_leaders_start` that has started the script
         self._config = config
         self._log = config.data_dir / "script.log"
         # `_problem` says why the script is not restarted, and `_crash` why it is being restarted.
@@ -100,6 +112,7 @@ class ScriptProcess:
         while self._config.learner.script:
             while not self._is_needed():
                 await self._local.news()
+            self._followed_start = self._leaders_start() or self._followed_start
             began = trio.current_time()
             attempt_at_start = self._attempt
             code, attempt_at_last_turn = await self._run_once()
@@ -127,8 +140,22 @@ class ScriptProcess:
             wait_s = min(2 * wait_s, MAX_RESTART_S)
 
     def _is_needed(self) -> bool:
-        is_missing = self._local.progress.state is State.NO_SCRIPT
-        return is_missing and not self._problem and self._may_run()
+        state = self._local.progress.state
+        is_missing = state is State.NO_SCRIPT and not self._problem
+        is_awaited = state.is_finished and self._leaders_start() > self._followed_start
+        return (is_missing or is_awaited) and self._may_run()
+
+    def _leaders_start(self) -> int:
+        """Return the Unix time at which another member, the leader, has started a script that has
+        no run yet and may wait in `average`; otherwise 0."""
+        posted = self._board.posted
+        leader = "" if posted is None else posted.brief()["author"]
+        if leader not in self._notices.read_newest(AVERAGES) or leader == self._local.overlay.my_id:
+            return 0
+        for notice, text in self._notices.read_signed(SCRIPT):
+            if (notice.peer, text) == (leader, STARTING):
+                return notice.proof.at
+        return 0
 
     async def end(self, *, save_s: float = SAVE_S) -> None:
         """Give the script `save_s` to end by itself, and then end it."""

@@ -104,7 +104,7 @@ class Supervisor:
         # {run: its last status}, if a finished run has given its place to another job. It then
         # keeps that status, and gets no new learner. Otherwise this is empty.
         self._resting: dict[str, Status] = {}
-        self.script = ScriptProcess(local, board, config, may_run=self.may_run)
+        self.script = ScriptProcess(local, board, config, notices, may_run=self.may_run)
         self._stopped = False
         self._interruption = ("", "")  # the last run whose script was told to finish, and why
         self._extension = extension
