@@ -14,7 +14,7 @@ import torch
 import gossipd
 from gossipd.script.runs.run_length import JobFitter
 from learner.imports import torchvision
-from learner.protocol.messages import Snapshot
+from learner.protocol.messages import ChooseCandidate, Evaluate, KeepCandidate, Snapshot
 
 pytestmark = [
     # What the libraries warn about is not ours to change.
@@ -124,7 +124,7 @@ def test_hugging_face_trainer_reports_each_loss_while_the_guard_needs_it(
     assert weights.abs().max() < 1
 
 
-def hugging_face(folder, *, callbacks=(), records=12, **arguments):
+def hugging_face(folder, *, callbacks=(), records=12, options=None, **arguments):
     """A Trainer with the callback, and the learning rates of its steps."""
     transformers = pytest.importorskip("transformers")
     from gossipd.transformers import GossipCallback
@@ -141,7 +141,7 @@ def hugging_face(folder, *, callbacks=(), records=12, **arguments):
         transformers.TrainingArguments(str(folder / "out"), **usual | arguments),
         train_dataset=sentences()[:records],
         eval_dataset=sentences()[:2],
-        callbacks=[GossipCallback(), Rates(), *callbacks],
+        callbacks=[GossipCallback(**options or {}), Rates(), *callbacks],
     )
     return trainer, rates
 
@@ -382,6 +382,63 @@ def test_lightning_gets_the_joint_model_when_resumed_after_its_last_epoch(
     _, weights = beside(learner, lambda: (wait_for_learner(), fit(ckpt_path=checkpoint)))
     assert (rates, torch.equal(trained(trainer.lightning_module), weights)) == ([], True)
     assert "call trainer.save_checkpoint" in capsys.readouterr().err
+
+
+def test_lightning_scores_a_candidate_by_its_validation(learner, folder, training):
+    lightning = pytest.importorskip("lightning.pytorch")
+    from gossipd.lightning import GossipCallback
+
+    class Module(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.layer = torch.nn.Linear(4, 1)
+
+        def training_step(self, batch, index):
+            return self.layer(batch).square().mean()
+
+        def validation_step(self, batch, index):
+            self.log("val_bias", self.layer.bias[0])
+
+        def configure_optimizers(self):
+            return torch.optim.SGD(self.parameters(), lr=0.1)
+
+    quiet = {"logger": False, "enable_progress_bar": False, "enable_checkpointing": False}
+    callback = GossipCallback(best="-val_bias")
+    trainer = lightning.Trainer(callbacks=[callback], accelerator="cpu", max_steps=6, **quiet)
+    data = torch.utils.data.DataLoader(torch.ones(13, 4), batch_size=2)
+    script = training(lambda: trainer.fit(Module(), data, data))
+    first, weights = choose_first_round(learner, folder)
+    script.ended()
+    assert (first.score, first.records) == (pytest.approx(weights[-1].item()), 13)
+    assert not torch.equal(trained(trainer.lightning_module), weights)
+    callback.peer.load_best()
+    assert torch.equal(trained(trainer.lightning_module), weights)
+
+
+def choose_first_round(learner, folder):
+    """Run three rounds, and choose the first. Returns its score and its weights."""
+    learner.limit_s = LIMIT_S
+    zeros = torch.zeros(learner.configure().dimension)
+    learner.round(1, zeros)
+    learner.ask(Evaluate())
+    first, _ = learner.ask(KeepCandidate("1", ()))
+    _, weights = learner.ask(Snapshot())
+    weights = weights.clone()
+    learner.round(2, zeros)
+    learner.round(3, zeros)
+    learner.ask(ChooseCandidate("1", first.sha256, str(folder / "best"), 1, "loss", 0.0, ("ann",)))
+    learner.finish()
+    return first, weights
+
+
+def test_hugging_face_loads_the_owners_best_model_at_its_end(learner, folder, training):
+    at_end = {"eval_strategy": "steps", "save_strategy": "steps", "load_best_model_at_end": True}
+    trainer, _ = hugging_face(folder, options={"best": "eval_loss"}, max_steps=6, **at_end)
+    script = training(trainer.train)
+    first, weights = choose_first_round(learner, folder)
+    script.ended()
+    assert (first.score > 0, first.records) == (True, 2)
+    assert torch.equal(trained(trainer.model), weights)
 
 
 def test_lightning_waits_after_early_stopping(learner, folder, wait_for_learner, capsys):
