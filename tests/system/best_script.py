@@ -8,6 +8,7 @@ import json
 import os
 import signal
 import sys
+import time
 from pathlib import Path
 
 import torch
@@ -25,6 +26,7 @@ class Model(nn.Module):
         self.w = nn.Parameter(torch.zeros(1))
         self.noise = nn.Parameter(torch.zeros(50))  # differs by rounding between the owners
         self.own_steps = nn.Parameter(torch.zeros(1))
+        self.register_buffer("order", torch.randperm(1000))
 
 
 def loss_at(owner, w):
@@ -43,13 +45,17 @@ def main(owner):
         log()
         return {"loss": loss_at(owner, model.w.item()), "secret": 1.0, "records": RECORDS[owner]}
 
-    peer = gossipd.attach(model, evaluate=evaluate, best="loss", personal="own_steps")
+    peer = gossipd.attach(
+        model, evaluate=evaluate, best="loss", personal="own_steps", shared="order"
+    )
     while not peer.finished:
         kill = Path(f"kill-{owner}")
         if kill.exists() and peer.round >= (order := json.loads(kill.read_text()))["round"]:
             kill.unlink()
             os.kill(order["pid"], signal.SIGKILL)
             os.kill(os.getpid(), signal.SIGKILL)
+        while Path(f"hold-{peer.round}").exists():
+            time.sleep(0.05)
         model.w.data -= 1
         model.noise.data += torch.randn(50)
         model.own_steps.data += 1

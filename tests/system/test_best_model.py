@@ -2,6 +2,7 @@
 
 import json
 import signal
+import subprocess
 import sys
 from contextlib import ExitStack
 
@@ -9,6 +10,7 @@ import pytest
 from safetensors.numpy import load_file
 
 from cli.local.daemons import local_peer
+from gossipd.launch import module_command
 from gossipd.system import shell
 from learner.metadata.checkpoint_metadata import read_metadata
 from learner.metadata.model_figures import EXPORTED
@@ -26,6 +28,18 @@ model.name = "script"
 local_steps = 1
 guard = false
 {}
+"""
+FOLDS = """
+import numpy as np, gossipd
+for target in (2, 4):
+    model = {"w": np.zeros(1, np.float32)}
+    evaluate = lambda: {"loss": abs(model["w"][0] - target), "records": 20}
+    peer = gossipd.attach(model, run=f"to{target}", evaluate=evaluate, best="loss")
+    while not peer.finished:
+        model["w"] += 1
+        peer.step()
+    peer.load_best()
+    print(model["w"][0])
 """
 
 
@@ -86,7 +100,7 @@ def test_three_owners_export_the_pooled_choice_although_one_is_killed(owners):
     loaded = {name: owners.loaded(name) for name in RECORDS}
     tensors, metadata = owners.exported("alice")
     assert owners.exported("bob") == owners.exported("carol") == (tensors, metadata)
-    assert tensors.keys() == {"w", "noise"}
+    assert tensors.keys() == {"w", "noise", "order"}
     # The candidates are the joint models of the even rounds. The pooled loss is lowest at -14.65.
     best = min(range(-2, -31, -2), key=pooled_loss)
     assert metadata["figures"] == {"loss": pytest.approx(pooled_loss(best), rel=1e-4)}
@@ -99,6 +113,37 @@ def test_three_owners_export_the_pooled_choice_although_one_is_killed(owners):
     assert len([*owners.folder.glob("bob/checkpoints/*/candidates/*")]) <= 3
 
 
+def test_a_late_joiner_scores_the_earlier_best_model_and_counts_after_its_loss(owners):
+    (hold := owners.folder / "hold-14").touch()
+    owners.found("rounds = 30\nmin_peers = 2\nevaluate_every = 11", partners=["bob"])
+    alice = owners.peers["alice"]
+    wait_until(lambda: alice.call("train.status")["round"] == 13, LIMIT_S, "round 13")
+    carol = owners.start("carol", "--join", alice.ticket, "--approve")
+    wait_until(lambda: carol.call("train.status")["state"] == "training", LIMIT_S, "carol")
+    (later_hold := owners.folder / "hold-26").touch()
+    hold.unlink()
+
+    def has_all_scores():
+        return (alice.call("train.status")["best"] or {}).get("owners") == [*RECORDS]
+
+    wait_until(has_all_scores, LIMIT_S, "carol's score")
+    carol.process.kill()
+    later_hold.unlink()
+    for name in ("alice", "bob"):
+        assert (owners.loaded(name)["round"], owners.loaded(name)["owners"]) == (11, [*RECORDS])
+    assert owners.exported("alice")[1]["figures"]["loss"] == pytest.approx(pooled_loss(-11))
+
+
+def test_a_plan_with_long_turns_keeps_the_choice_and_shared_integers(owners):
+    plan = "plan = {bits = 4, rounds = 3, overlap = 1}"
+    owners.found("rounds = 30\nmin_peers = 3\nevaluate_every = 5", top=plan)
+    for name in RECORDS:
+        assert owners.loaded(name)["round"] in (15, 16, 17)  # the end of the turn with round 15
+        assert owners.loaded(name)["owners"] == [*RECORDS]
+    assert owners.exported("alice") == owners.exported("bob") == owners.exported("carol")
+    assert sorted(load_file(owners.folder / "bob.safetensors")["order"]) == [*range(1000)]
+
+
 def test_an_owner_that_comes_after_the_end_gets_the_same_model(owners):
     owners.found("rounds = 12\nmin_peers = 2\nevaluate_every = 1", partners=["bob"])
     assert owners.loaded("alice")["round"] == owners.loaded("bob")["round"] == 7
@@ -108,6 +153,16 @@ def test_an_owner_that_comes_after_the_end_gets_the_same_model(owners):
         ["alice", "bob"],
     )
     assert owners.exported("carol")[0] == owners.exported("alice")[0]
+
+
+def test_a_script_that_asks_for_an_ended_run_gets_its_best_model_again(owners):
+    (owners.folder / "job.toml").write_text(JOB.format("", "rounds = 6\nevaluate_every = 1"))
+    (owners.folder / "folds.py").write_text(FOLDS)
+    command = [*module_command("cli.gossipd"), "run", "--data-dir=alice", "--job=job.toml"]
+    for _ in range(2):
+        done = subprocess.run([*command, "folds.py"], capture_output=True, text=True, check=True)
+        assert done.stdout.split() == ["2.0", "4.0"]
+    assert "this run has ended earlier" in done.stderr
 
 
 def test_patience_follows_the_mean_and_secure_sums_round_its_weights(owners):

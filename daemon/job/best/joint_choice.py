@@ -15,13 +15,13 @@ from __future__ import annotations
 
 import contextlib
 import math
-from typing import cast
 
 import trio
 
 from daemon.job.best.ballots import BALLOT, Ballot, Candidate, Place, Tally, Verdict, rounds_between
-from daemon.job.best.candidate_files import BEST_SINCE, CandidateFiles
+from daemon.job.best.candidate_files import CandidateFiles
 from daemon.job.best.own_ballot import OwnBallot
+from daemon.job.best.wording import figures_of, last_lines
 from daemon.job.exchange.inbox import BYTES_PER_VALUE
 from daemon.job.monitors.best_model import FILE, show_best
 from daemon.job.posting.notices import Notices
@@ -30,11 +30,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import JointBest
 from daemon.job.state.round_result import RoundResult
 from daemon.job.training.configuration import Start
-from daemon.job_commands import text_with_job
-from gossipd.api.metrics import BestFigures
 from gossipd.system.files import remove
-from gossipd.tasks.metrics import shown, title_of
-from learner.metadata.model_figures import SAME, TOO_GOOD, model_figures
 from learner.protocol.candidates import CHOSEN, FOLDER
 from learner.protocol.messages import (
     CandidateScored,
@@ -52,12 +48,6 @@ MAX_HELD = 8
 QUIET_S = 120.0  # a guess at how much longer than this peer the others evaluate and fetch a model
 RETRY_S = 2.0  # between two attempts to fetch a file
 NO_METRIC = 'best="{0}" has no effect: `evaluate` has returned no finite {0}. It has returned: {1}'
-NONE_CHOSEN = "no best model was chosen, because no owner has shown a score of a joint model"
-NOT_CONFIRMED = "{} did not confirm this choice in time, and may have another best model"
-NOT_RECEIVED = (
-    "the others have chosen the model of round {}, but none has given it to this peer. Export it at"
-    " a partner"
-)
 
 
 class JointChoice:
@@ -163,7 +153,8 @@ class JointChoice:
         await self._await_verdict()
         self._has_concluded = True
         self._local.touch()
-        return self._last_lines()
+        has_file = self._exported is not None
+        return last_lines(self._local, self._tally(), has_file=has_file)
 
     async def _await_verdict(self) -> None:
         ballots = None
@@ -340,7 +331,7 @@ class JointChoice:
                 self._files.delete(verdict.sha256)
             return False
         self._exported = verdict
-        show_best(self._local, _figures_of(command, self._ballot.by, self._run))
+        show_best(self._local, figures_of(command, self._ballot.by, self._run))
         return True
 
     def _drop_beaten(self) -> None:
@@ -391,28 +382,6 @@ class JointChoice:
                 remove(path)
         show_best(self._local, None)
 
-    def _last_lines(self) -> list[str]:
-        local = self._local
-        tally = self._tally()
-        verdict = tally.verdict()
-        lines = []
-        if verdict is not None and verdict != self._ballot.verdict:
-            lines.append(NOT_RECEIVED.format(verdict.place.round))
-        if self._exported is None or (best := local.progress.results.best) is None:
-            return lines or [NONE_CHOSEN]
-        line = (
-            f"the best model is that of round {best['round']}: {best['text']}. Load it with"
-            " peer.load_best(), or: gossipctl model export --best FILE"
-        )
-        lines.append(text_with_job(line, local.added_name))
-        if late := tally.undecided - {self._me}:
-            lines.append(NOT_CONFIRMED.format(local.names_of(late)))
-        for peer in sorted(local.trainers.live_others() - tally.ballots.keys()):
-            is_older = peer in local.overlay.links and local.overlay.version_of(peer) < BEST_SINCE
-            cause = "its gossipd is older" if is_older else "it has no script with the same `best`"
-            lines.append(f"{local.name_of(peer)} has no part in this choice: {cause}")
-        return lines
-
     async def _say_once(self, text: str) -> None:
         if text not in self._said:
             self._said.add(text)
@@ -425,19 +394,3 @@ class JointChoice:
         if reason not in self._said:
             self._said.add(reason)
             self._local.report("checkpoint.failed", {"reason": reason})
-
-
-def _figures_of(chosen: ChooseCandidate, by: str, run: str) -> BestFigures:
-    """Describe the best model for the status. `by` is its metric with the sign."""
-    name = chosen.metric
-    figures = model_figures(chosen.round, {name: chosen.score}, chosen_on=SAME)
-    text = f"{title_of(name)} {shown(name, chosen.score)} on the records of"
-    return cast("BestFigures", figures) | {
-        "text": f"{text} {', '.join(chosen.owners)}; {TOO_GOOD}",
-        "run": run,
-        "score": chosen.score if by.startswith("+") else -chosen.score,
-        "by": name,
-        "owners": list(chosen.owners),
-        "test_loss": chosen.score if name == "loss" else None,
-        "accuracy": chosen.score if name == "accuracy" else None,
-    }

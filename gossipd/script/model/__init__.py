@@ -2,7 +2,7 @@
 
 Start reading at `tensors`, which copies a torch model to the vector and back. The subjects are:
 - copying: `weights`, `tensors`, `arrays`, `names`, `buckets`;
-- which tensors are exchanged: `declarations`, `unfreezing`;
+- which tensors are exchanged: `selection`, `declarations`, `unfreezing`;
 - what peers compare instead: `agreement`, `frozen`, `meaning`, `untrained`;
 - warnings of changes that are not exchanged: `unshared`, `late_edits`.
 

@@ -12,7 +12,8 @@ from typing import Any
 
 import numpy as np
 
-from gossipd.script.model.tensors import Ranges, Shapes, StateExtras, overlaps
+from gossipd.script.model.selection import StateExtras
+from gossipd.script.model.tensors import Ranges, Shapes, overlaps
 from gossipd.script.protocol import Refused
 
 Vector = np.ndarray[Any, np.dtype[np.float32]]

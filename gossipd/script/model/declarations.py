@@ -19,7 +19,7 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.model.names import unwrapped_name
-from gossipd.script.model.tensors import MAX_INTEGER, Roles, averaged_buffers
+from gossipd.script.model.selection import MAX_INTEGER, Roles, averaged_buffers
 from gossipd.script.model.weights import modules_of
 from gossipd.script.protocol import Refused
 

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.step_hooks import listen_to_steps
 from gossipd.script.model.declarations import Declarations, named_tensors
-from gossipd.script.model.tensors import Tensors, averaged_buffers
+from gossipd.script.model.selection import averaged_buffers
+from gossipd.script.model.tensors import Tensors
 from gossipd.script.model.weights import modules_of, weights_of
 from gossipd.script.terminal import say
 

@@ -27,7 +27,8 @@ from gossipd.script.hooks.step_hooks import listen_to_steps
 from gossipd.script.model.declarations import metric_ids, named_tensors
 from gossipd.script.model.frozen import CHUNK, TensorHash, hash_tensor
 from gossipd.script.model.names import short_list
-from gossipd.script.model.tensors import is_ordinary, local_shard
+from gossipd.script.model.selection import is_ordinary
+from gossipd.script.model.tensors import local_shard
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.terminal import say
 

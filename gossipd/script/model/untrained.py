@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from gossipd.script.model.declarations import metric_ids, named_tensors
 from gossipd.script.model.frozen import DIGITS, MAX_NAME_LENGTH, TensorHash, hash_tensor
 from gossipd.script.model.names import MAX_LISTED, short_list
-from gossipd.script.model.tensors import is_ordinary
+from gossipd.script.model.selection import is_ordinary
 
 if TYPE_CHECKING:
     from torch import Tensor

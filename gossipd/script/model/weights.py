@@ -6,7 +6,8 @@ import warnings
 from collections.abc import Mapping
 from typing import Any
 
-from gossipd.script.model.tensors import UNDECLARED, Roles, Say, Tensors, Weights
+from gossipd.script.model.selection import UNDECLARED, Roles
+from gossipd.script.model.tensors import Say, Tensors, Weights
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Refused
 

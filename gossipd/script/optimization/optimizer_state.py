@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.optimizers import MOMENTUM_KEYS
 from gossipd.script.model.buckets import MAX_VALUES, on_host
-from gossipd.script.model.tensors import is_ordinary, local_shard
+from gossipd.script.model.selection import is_ordinary
+from gossipd.script.model.tensors import local_shard
 from gossipd.script.subclasses import is_wrapper, plain
 
 if TYPE_CHECKING:

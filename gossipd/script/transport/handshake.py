@@ -10,7 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, dataclass, field, fields
 from typing import Any
 
-from gossipd.script.model.tensors import Shapes, StateExtras
+from gossipd.script.model.selection import StateExtras
+from gossipd.script.model.tensors import Shapes
 from gossipd.script.protocol import VERSION, Message
 
 Properties = dict[str, tuple[str, ...]]
