@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+from pathlib import Path
 
 import trio
 
@@ -25,16 +26,17 @@ from daemon.job.best.wording import figures_of, last_lines
 from daemon.job.exchange.inbox import BYTES_PER_VALUE
 from daemon.job.monitors.best_model import FILE, show_best
 from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import JointBest
 from daemon.job.state.round_result import RoundResult
-from daemon.job.training.configuration import Start
 from gossipd.system.files import remove
 from learner.protocol.candidates import CHOSEN, FOLDER
 from learner.protocol.messages import (
     CandidateScored,
     ChooseCandidate,
+    Configured,
     Exported,
     KeepCandidate,
     ScoreCandidate,
@@ -53,20 +55,27 @@ NO_METRIC = 'best="{0}" has no effect: `evaluate` has returned no finite {0}. It
 class JointChoice:
     """This peer's part in the choice of one run."""
 
-    def __init__(self, local: LocalPeer, learner: Learner, notices: Notices, start: Start) -> None:
-        configured = start.configured
+    def __init__(
+        self,
+        local: LocalPeer,
+        learner: Learner,
+        notices: Notices,
+        *,
+        posted: PostedJob,
+        configured: Configured,
+        folder: Path,
+    ) -> None:
+        """`folder` holds the run's checkpoints."""
         self._local = local
         self._learner = learner
         self._notices = notices
-        self._run = start.posted.run
-        self._folder = start.folder
+        self._run = posted.run
+        self._folder = folder
         self._me = local.overlay.my_id
-        self._own = OwnBallot(
-            local, notices, start.posted.job, run=self._run, layout=configured.layout
-        )
+        self._own = OwnBallot(local, notices, posted.job, run=self._run, layout=configured.layout)
         self._files = CandidateFiles(
             local,
-            start.folder,
+            folder,
             layout=configured.layout,
             size_bytes=BYTES_PER_VALUE * configured.dimension,
         )

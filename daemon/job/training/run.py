@@ -160,7 +160,9 @@ class Run:
         self._on_model_loaded()
         self.ledger = Ledger(local, watched, run=run, job=job, owner=start.owner)
         self._owners = RunOwners(local, notices, job)
-        self._joint_choice = JointChoice(local, watched, notices, start)
+        self._joint_choice = JointChoice(
+            local, watched, notices, posted=start.posted, configured=configured, folder=start.folder
+        )
         self._loop = Loop(
             setup,
             start,

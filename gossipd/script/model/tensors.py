@@ -116,9 +116,9 @@ class Tensors:
             ranks.check(self._parameters.values())
         else:
             _refuse_without_values(model)
+            ranks.check(weight for weight in model.parameters() if weight.requires_grad)
             selection = select(model, roles)
             self._parameters = selection.parameters
-            ranks.check(self._parameters.values())
             self._buffers = selection.buffers
             self._attributes = selection.attributes
             self.state_extras = selection.state_extras

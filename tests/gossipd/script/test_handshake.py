@@ -35,6 +35,8 @@ HELLO = {
     "run_finished": False,
     "optimizer": {"lr": "0.1"},
     "plans": True,
+    "best": "+accuracy",
+    "constants": ["order int64 0a 0a 0 0"],
 }
 WELCOME = {
     "pid": 8,
@@ -47,6 +49,7 @@ WELCOME = {
     "compares": True,
     "meanings": True,
     "folders": True,
+    "chooses": True,
     "segment_names": ["model", "sent"],
     "guards": True,
     "corrects": False,
