@@ -182,13 +182,12 @@ def script_job(peers: int, file: Path | None = None) -> Job:
     the parts. Without a file, the script decides the algorithm and the length, as with `gossipd
     run`. Raises SchemaError."""
     if file is not None:
-        job = job_of(file)
-        if not job.trains_script:
+        if not job_of(file).trains_script:  # this also reports the file's mistakes
             hint = 'write model.name = "script"'
             raise SchemaError([Problem(str(file), "model.name", "is a built-in model", hint)])
-        if "parts" in read_table(file).get("partition", {}):
-            return job
-        return dataclasses.replace(job, partition=dataclasses.replace(job.partition, parts=peers))
+        written = read_table(file)
+        written.setdefault("partition", {}).setdefault("parts", peers)
+        return job_from_table(written, source=str(file))
     table = {
         "model": {"name": "script"},
         "partition": {"parts": peers},

@@ -11,6 +11,7 @@ from safetensors.numpy import save_file
 from cli import gossipd
 from cli.local import run as local_run
 from cli.local.daemons import PeerFailed
+from cli.local.run import script_job
 from gossipd.client import TIMED_OUT, USAGE, ControlError
 from learner.job.reading import job_from_table
 from learner.schema import SchemaError
@@ -345,3 +346,10 @@ def test_calling_a_daemon_that_has_ended_reports_its_log():
     assert LocalPeer.ask(Unreachable(None), "node.status") is None
     with pytest.raises(PeerFailed, match="ann ended: it said why"):
         LocalPeer.ask(Unreachable(1), "node.status")
+
+
+def test_a_job_file_without_parts_gives_each_script_a_part(tmp_path):
+    file = tmp_path / "job.toml"
+    file.write_text('model.name = "script"\ntraining.rounds = 7')
+    job = script_job(4, file)
+    assert (job.partition, job.training.rounds) == (script_job(4).partition, 7)
