@@ -18,11 +18,15 @@ from gossipd.script.correction.gradients import WholeTurnCorrection
 from gossipd.script.hooks.optimizers import MOMENTUM_KEYS, Optimizers
 from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.laboratory.attachment import Laboratory
+from gossipd.script.metrics.best_model import signed_metric
 from gossipd.script.metrics.comparison import write_metrics
-from gossipd.script.metrics.evaluations import Evaluations, Metrics, in_evaluation_mode
+from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
+from gossipd.script.metrics.evaluations import Evaluations, Metrics
 from gossipd.script.metrics.late_reports import LateReports
 from gossipd.script.model.agreement import frozen_hashes_of, optional_properties_of, properties_of
+from gossipd.script.model.names import short_list
 from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.model.untrained import untrained_hashes
 from gossipd.script.optimization.momentum import has_nesterov_momentum
 from gossipd.script.optimization.optimizer_state import weight_states
 from gossipd.script.processes.process_peers import (
@@ -45,6 +49,11 @@ from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.handshake import Hello, to_properties
 
+PERSONAL = (
+    "these tensors are personal: {}. The daemon's checkpoints and exports lack them, so save them"
+    " in your script"
+)
+
 
 def attach(
     model: Any,
@@ -55,6 +64,7 @@ def attach(
     samples: int = 1,
     batch_size: int = 0,
     evaluate: Callable[[], Metrics] | None = None,
+    best: str = "",
     agree: Mapping[str, Any] | None = None,
     shared: Any = (),
     personal: Any = (),
@@ -95,6 +105,11 @@ def attach(
     which gossipd computes the metrics. It is called after exchanges, in evaluation mode and without
     gradients.
 
+    `best` names a metric of `evaluate`, such as "accuracy", or "-error" if lower is better. The
+    owners then choose one model by the mean of their scores, which `peer.load_best()` loads. The
+    others see your score, and its weight: the number of records, which `evaluate` returns as
+    "records".
+
     Further arguments:
     - `agree`: values that must be equal at all peers besides the model, such as {"classes": ["cat",
       "dog"]};
@@ -115,21 +130,25 @@ def attach(
     tensors to the exchange, and `personal` declares that they may differ between owners. Each is a
     list of modules (such as a loss with weights), parameters, or names in the model
     ("*moving_mean"), and must be the same at all peers. A shared module outside the model is
-    attached as in `[model, module]`.
+    attached as in `[model, module]`. A personal part of the model, such as `model.head` or
+    "*.bn*", is never sent, corrected, overwritten or exported, and may differ in shape.
 
     With torch.distributed, every process calls this after its model was wrapped.
 
     Raises NotRunning without a daemon, and Refused if the network trains another model.
     """
     check_run_name(run)
+    best = signed_metric(best, evaluates=evaluate is not None)
     ranks = current_ranks()
     trained = TrainedModel(model, ranks, shared=shared, personal=personal)
     if privately is not None:
-        _refuse_shared_tensors(trained, model)
+        _refuse_tensors_without_noise(trained, model)
     optimizers = None if optimizer is None else Optimizers(optimizer)
     if alone or is_alone():
-        return _peer_without_daemon(trained, ranks, optimizers, steps, evaluate)
+        return _peer_without_daemon(trained, ranks, optimizers, steps, evaluate, best)
 
+    if ranks.is_first and (personal_names := trained.personal_in_model()):
+        say(PERSONAL.format(short_list(personal_names)))
     # `request` asks the daemon for the script's run. If the run is new, `fitter` fits its template.
     target = locate(data_dir=data_dir)
     passes_samples = samples > 1  # the default 1 means that the number is not known
@@ -155,11 +174,13 @@ def attach(
         samples=records,
         batch_size=batch_size,
         evaluates=evaluate is not None,
+        best=best,
         agree=agree,
         tokenizer=tokenizer,
         whole_turns=whole_turns,
         why_turns_uncorrected=IS_FLOWER if correction is None else correction.why_uncorrected,
         privately=privately,
+        untrained=untrained_hashes(trained),
     )
 
     # Creating the `Peer` connects it, and waits for the first turn.
@@ -171,6 +192,7 @@ def attach(
         optimizers=optimizers,
         steps=steps,
         evaluate=evaluate,
+        chooses_best=bool(best),
         privately=privately,
         in_trainer=in_trainer,
         late_reports=LateReports(target, request.run_id),
@@ -185,9 +207,14 @@ def attach(
     return peer
 
 
-def _refuse_shared_tensors(trained: TrainedModel, model: Any) -> None:
+def _refuse_tensors_without_noise(trained: TrainedModel, model: Any) -> None:
     if trained.declared.model is not model or trained.declared.shared():
         raise Refused("`shared` tensors would get no noise: in a private script, leave it out")
+    if names := trained.personal_in_model():
+        raise Refused(
+            f"{names[0]} cannot be personal in a private script: gossipd checks only exchanged"
+            " tensors for changes without noise. Leave it out of `personal`"
+        )
 
 
 def _replace_earlier_peer(target: Target, request: RunRequest) -> PeerKey:
@@ -208,8 +235,17 @@ def _peer_without_daemon(
     optimizers: Optimizers | None,
     steps: int,
     evaluate: Callable[[], Metrics] | None,
+    best: str,
 ) -> Peer:
-    peer = Peer(trained, ranks, attach=None, optimizers=optimizers, steps=steps, evaluate=evaluate)
+    peer = Peer(
+        trained,
+        ranks,
+        attach=None,
+        optimizers=optimizers,
+        steps=steps,
+        evaluate=evaluate,
+        chooses_best=bool(best),
+    )
     # `gossipctl compare` sets this variable, to get the script's metrics at its exit.
     if (metrics_file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:
         # That command also evaluates other models, by loading them into `weights`. This is
@@ -217,7 +253,7 @@ def _peer_without_daemon(
         weights = trained.weights if ranks.count == 1 else None
         if evaluate is not None:
             evaluate = in_evaluation_mode(trained.declared.model, evaluate)
-        evaluations = Evaluations(evaluate, trained.modules)
+        evaluations = Evaluations(evaluate, trained.modules, counts_records=bool(best))
         atexit.register(write_metrics, Path(metrics_file), evaluations.answer, weights)
     return peer
 
@@ -235,12 +271,14 @@ class _Script:
     samples: int
     batch_size: int
     evaluates: bool
+    best: str  # with its sign
     agree: Mapping[str, Any] | None
     tokenizer: Any
     whole_turns: bool
     # With `whole_turns`: why the gradients cannot be corrected by SCAFFOLD, or ''.
     why_turns_uncorrected: str
     privately: PrivateTraining | None
+    untrained: tuple[str, ...]  # as they were at the call of `attach`
 
     def connect(self, target: Target) -> Attachment:
         """Attach to the daemon's learner. Raises NotRunning or Refused."""
@@ -256,6 +294,10 @@ class _Script:
                 self.ranks, lambda: connect_to_learner(target, weights, hello, self.request)
             )
         welcome = attachment.welcome
+        if self.best and not welcome.chooses_best:
+            if attachment.channel is not None:
+                attachment.channel.close()
+            raise Refused("this daemon is too old for `best`; upgrade it, or leave that out")
         self.request.welcome = welcome
         # Say how a Hugging Face model is exported as a folder. Only rank 0 has a channel.
         if attachment.channel is not None and welcome.accepts_folder:
@@ -295,6 +337,9 @@ class _Script:
         # `shared` and `personal` tensors change, so they do not count as frozen.
         changing = trained.declared.shared() | trained.declared.personal()
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
+        optional_properties = optional_properties_of(model, self.tokenizer)
+        if trained.personal_in_model():  # a personal head may have its owner's own classes
+            optional_properties.pop("id2label", None)
         return Hello(
             pid=os.getpid(),
             processes=self.ranks.count,
@@ -302,8 +347,9 @@ class _Script:
             buffers=trained.weights.buffers,
             state_extras=trained.weights.state_extras,
             properties=to_properties(properties),
-            optional_properties=to_properties(optional_properties_of(model, self.tokenizer)),
+            optional_properties=to_properties(optional_properties),
             frozen_hashes=tuple(frozen_hashes_of(model, self.ranks, excluded=changing)),
+            untrained_hashes=self.untrained,
             has_grown=trained.has_grown_before,
             are_new_layers_untrained=trained.are_new_layers_untrained,
             has_stepped=trained.has_stepped,
@@ -311,6 +357,7 @@ class _Script:
             batch_size=max(0, int(self.batch_size)),
             sampling_rate=self.privately.rate if self.privately is not None else 0.0,
             evaluates=self.evaluates,
+            best=self.best,
             counts_optimizer_steps=self.optimizers is not None,
             follows_clock=not self.whole_turns,
             why_uncorrected=why_uncorrected,

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -43,6 +43,7 @@ from learner.job.plans import UNPLANNED
 from learner.job.settings import Job
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
+from learner.protocol.scripts import ScriptTold
 from learner.script.answers import evaluation_of, finite_metrics
 from learner.script.attachment import NOT_FINITE, AttachedScript
 from learner.script.by_clock import Scaling, TurnClock
@@ -176,10 +177,19 @@ class ScriptTrainer:
         """Whether the script has given `attach` a function that evaluates."""
         return self._script.hello.evaluates
 
-    @property
-    def optimizer_settings(self) -> dict[str, str]:
-        """The settings of the script's optimizers when it attached."""
-        return self._script.hello.optimizer
+    def describe(self) -> ScriptTold:
+        """Tell the daemon about the script, or about the last one while none is attached."""
+        is_attached = self.has_script()
+        hello = self._script.hello
+        buffers = tuple(self.layout.names[self.layout.parameters :])
+        return ScriptTold(
+            is_attached,
+            hello.optimizer,
+            self.has_ended,
+            hello.untrained_hashes,
+            buffers,
+            hello.best,
+        )
 
     def _reset_guard(self) -> None:
         self._checked_norm = None
@@ -656,23 +666,47 @@ class ScriptTrainer:
 
     def module(self) -> nn.Module:
         """The model's tensors under the script's names."""
-        return NamedTensors(self.model.memory)
+        return NamedTensors(self.layout, self.x[0])
 
     def evaluate(self, data: Dataset, *, keeps: bool = False) -> list[Evaluation]:
         """What the script's `evaluate` returns for the current model; empty without a script.
         `data` and `keeps` are for the built-in trainer, and are ignored.
         """
+        evaluation = self._evaluate()
+        return [] if evaluation is None else [evaluation]
+
+    def _evaluate(self, **fields: object) -> Evaluation | None:
         if not self._script.hello.evaluates or not self._server.is_attached:
-            return []
+            return None
         if self._is_working and self._script.hello.processes > 1:
-            return []  # a script with several processes reads messages only between turns
+            return None  # a script with several processes reads messages only between turns
         try:
             self._server.take("figures")  # drop the late answer to an evaluation that timed out
-            self._script.send_with_model("evaluate")
+            self._script.send_with_model("evaluate", **fields)
             answer = self._server.receive("figures", limit_s=EVALUATION_S)
             evaluation, problem = evaluation_of(answer, self._job.data.task)
             if problem:
                 self._script.report_evaluation_problem(problem)
         except LearnerError:  # the script has ended; the next turn reports that
-            return []
-        return [evaluation]
+            return None
+        return evaluation
+
+    # Candidates for the owners' best model (`learner.protocol.candidates`).
+
+    @property
+    def best(self) -> str:
+        """The script's argument `best`, with its sign; '' without one."""
+        return self._script.hello.best
+
+    def keep_personal(self, key: str, kept: Sequence[str]) -> None:
+        """Let the script copy its personal tensors, because the model has become a candidate."""
+        if self.best:
+            with suppress(LearnerError):  # the script has ended
+                self._server.send("keep", key=key, kept=kept)
+
+    def evaluate_candidate(self, key: str, path: Path) -> Evaluation | None:
+        """What the script's `evaluate` returns for the model in a file; `x` stays as it is."""
+        if not self.best:
+            return None
+        with path.open("rb") as file:
+            return self._evaluate(candidate=key, segments=[file.fileno()])

@@ -51,6 +51,7 @@ from learner.schema import SchemaError
 from learner.script.outliers import TurnGuard
 from learner.script.shared_model import stored_layout
 from learner.script.trainer import ScriptTrainer
+from learner.session import candidates
 from learner.session.figures import why_not_chosen
 from learner.session.files import ModelFiles
 from learner.session.held_out import RunData
@@ -474,7 +475,7 @@ class Session:
     def judge(self, command: messages.Judge, payload: Received) -> Answer:
         """Test whether the neighbour named by the last Mix helps or harms this peer's model."""
         was_joint = self._script is not None and self._script.is_joint
-        judged = self._influence.judge()
+        judged = self._influence.judge(self._model.evaluation)
         self._mark_joint(was_joint)  # the test has written to the model, and has put it back
         return judged, NO_PAYLOAD
 
@@ -500,6 +501,10 @@ class Session:
             data = self._files.export_to_memory(command.chosen_on)
             return messages.Exported("", len(data)), memoryview(data)
         return self._files.export(command.path, command.chosen_on), NO_PAYLOAD
+
+    def candidate(self, command: candidates.CandidateCommand, payload: Received) -> Answer:
+        """Keep, score or export a candidate for the owners' best model."""
+        return candidates.answer(command, self._model, self._files.folder), NO_PAYLOAD
 
     def hash_model(self, command: messages.HashModel, payload: Received) -> Answer:
         """Hash the whole model, and separately the part that the peers share."""
@@ -534,11 +539,7 @@ class Session:
         if self._script is None:
             return messages.ScriptTold(), NO_PAYLOAD
         if not command.word:
-            script = self._script
-            reply = messages.ScriptTold(
-                script.has_script(), script.optimizer_settings, script.has_ended
-            )
-            return reply, NO_PAYLOAD
+            return self._script.describe(), NO_PAYLOAD
         self._script.tell(command.word, command.reason)
         return messages.ScriptTold(), NO_PAYLOAD
 

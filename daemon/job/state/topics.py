@@ -85,6 +85,8 @@ UNMIXED = _declare("unmixed", values.ROUND_COUNT, is_stored=True)
 PARTNERS = _declare("partners", values.json_codec(MixedRounds), is_stored=True)
 # A member's scores of the final model of a script's run, after `gossipctl sites --show`.
 SCORES = _declare("scores", values.json_codec(values.Scores), is_stored=True, reveals_metrics=True)
+# A member's scores of the candidates for one best model (`daemon.job.best`).
+BALLOT = _declare("ballot", TEXT, is_stored=True, reveals_metrics=True)
 # The fraction of a member's time that it spent in training steps. It is the member's last notice
 # about a script's run.
 STEPS_SHARE = _declare("steps-share", values.SHARE, is_stored=True)
@@ -104,6 +106,11 @@ SCRIPT = _declare("script", TEXT)
 STARTING = "starting"  # its text while a script of `gossipd run` has not found its run yet
 # The settings of the leader's optimizer, or those in which a member's differs from it.
 OPTIMIZER = _declare("optimizer", values.json_codec(dict[str, str]), reveals_metrics=True)
+# The hashes of the tensors that the leader's script does not train, or the names of those in which
+# a member's script differs.
+UNTRAINED = _declare(
+    "untrained", values.json_codec(values.Untrained), is_stored=True, reveals_metrics=True
+)
 # The network's signing key, encrypted for the deputies, and a deputy's confirmation that it has the
 # key.
 DEPUTIES = _declare("deputies", values.SEALED_KEYS, is_stored=True)

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 
 import trio
 
+from daemon.job.best.joint_choice import JointChoice
 from daemon.job.exchange.interface import Exchange, NeedsGroup, Setup
 from daemon.job.life import TRAINING, Activity, State
 from daemon.job.merging.merge import MergeAtEnd
@@ -45,6 +46,7 @@ from daemon.job.round.work import Work
 from daemon.job.scripts.last_complete import LastComplete
 from daemon.job.scripts.optimizers import ASK_S, OptimizerCheck
 from daemon.job.scripts.owners import RunOwners
+from daemon.job.scripts.untrained import UntrainedCheck
 from daemon.job.state.messages import TrainState
 from daemon.job.state.round_result import RoundResult
 from daemon.job.training import preparation
@@ -110,6 +112,8 @@ class Loop:
         final_models: FinalModels,
         owners: RunOwners,
         optimizers: OptimizerCheck,
+        untrained: UntrainedCheck,
+        joint_choice: JointChoice,
         round_lock: trio.Lock,
     ) -> None:
         """`round_lock` is held during each round and during the merge."""
@@ -127,6 +131,8 @@ class Loop:
         self._checkpoints = checkpoints
         self._ledger = ledger  # reserves and counts the budget of differential privacy
         self._optimizers = optimizers
+        self._untrained = untrained
+        self._joint_choice = joint_choice
         self._round_lock = round_lock
         self._stage = start.stage
         # A callback that shows in the status that the learner waits for a training script.
@@ -208,6 +214,7 @@ class Loop:
             ending=self._ending,
             monitors=self._monitors,
             best=self._best,
+            joint_choice=joint_choice,
             checkpoints=self._checkpoints,
             final_models=self._final_models,
             one_model=self._one_model,
@@ -305,6 +312,7 @@ class Loop:
         has_advanced = progress.position.round > round_before
         completed_round = progress.position.round if has_advanced else None
         await self._best.see(result)
+        await self._joint_choice.after_round(result)
         are_all_training = self._owners.see_round(result, is_alone=self._monitors.is_alone)
         await self._last_complete.after_round(
             result.round, self._owners.training, are_all_training=are_all_training
@@ -322,7 +330,7 @@ class Loop:
         while True:
             # Await these two before the checks. With an await between the checks and the wait
             # below, a change could be missed.
-            await self._compare_optimizers()
+            await self._compare_scripts()
             privacy_problem = await self._ledger.unsure()
             ready_count = local.trainers.count_ready() if peers_needed > 1 else 1
             # A wait for a pause, for sites or for more peers can be long. Evaluate the model once
@@ -429,13 +437,15 @@ class Loop:
             if other is not None:
                 await self._work.warn("layers", OTHER_LAYERS.format(local.name_of(other)))
 
-    async def _compare_optimizers(self) -> None:
+    async def _compare_scripts(self) -> None:
         if not self._job.trains_script:
             return
         if warning := await self._optimizers.warning():
             await self._work.warn(OPTIMIZERS, warning)
         else:
             self._monitors.end_warning(OPTIMIZERS)
+        await self._untrained.compare(self._optimizers.script, self._optimizers.leader())
+        self._joint_choice.see_script(self._optimizers.script)
 
     async def _warn_of_plan(self) -> None:
         """Warn while a member disturbs the plan."""
@@ -487,6 +497,7 @@ class Loop:
                 raise
             await self._work.await_script(self._show_missing_script)
             self._optimizers.on_new_script()
+            self._untrained.on_new_script()
             self._monitors.end_warning(OPTIMIZERS)  # so that the new script gets the warning too
             # Another script may use other settings for differential privacy.
             self._ledger.reschedule()

@@ -18,12 +18,14 @@ import itertools
 import random
 import weakref
 from array import array
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from gossipd.quantities import MAX_FRACTION
 from gossipd.script.hooks.step_hooks import weak_method
+from gossipd.script.metrics.best_model import RECORDS
+from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
 from gossipd.script.metrics.record_count import CountedMetrics, RecordCounter
-from gossipd.script.model.weights import modules_of
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Refused
 from gossipd.script.subclasses import plain
@@ -40,6 +42,10 @@ ARRAY_KEYS = ("outputs", "probabilities", "targets", "groups")
 # With more outputs than this (11 MB as JSON), only a sample of the records is sent.
 MAX_OUTPUTS = 1 << 21
 MIN_PROBABILITY = 1e-7  # a probability of 0 or 1 has no logit
+NO_FRACTION = (
+    "evaluate returns the accuracy {:.4g}, but gossipd's warnings and its count of records need a"
+    " fraction from 0 to 1: leave out the factor 100"
+)
 
 
 class Evaluations:
@@ -50,13 +56,18 @@ class Evaluations:
         evaluate: Callable[[], Metrics] | None,
         models: Sequence[Any] = (),
         ranks: Ranks | None = None,
+        *,
+        counts_records: bool = False,
     ) -> None:
-        """`models` are the torch modules that `evaluate` uses."""
+        """`models` are the torch modules that `evaluate` uses. `counts_records` is true for a
+        script with the argument `best`, whose score is weighted by its records."""
+        self._counts_records = counts_records
         self._evaluate = evaluate
         self._ranks = ranks or Ranks()
         # It estimates the number of records behind an accuracy, which is shared with other peers
         # only if that number reaches the threshold for small cells.
         self._record_counter = RecordCounter(models)
+        self._has_warned_of_scale = False
 
     def answer(self) -> dict[str, Any]:
         """Evaluate the current weights, and return the fields of the answer to the learner:
@@ -64,7 +75,9 @@ class Evaluations:
         - `figures`: the metrics, by name;
         - `predictions`: the packed outputs and targets, if the script returns any;
         - `counted`: without predictions, a lower bound on the number of records behind the
-          accuracy, if a bound is known.
+          accuracy, if a bound is known;
+        - `records`: with `counts_records` and without predictions, the number of records that the
+          script returns, or else of those that have passed through the model.
 
         If the result cannot be read, this prints why, and `evaluate` is never called again.
         """
@@ -105,6 +118,11 @@ class Evaluations:
             )
             return {"figures": {}}
         answer: dict[str, Any] = {"figures": metrics}
+        if metrics.get("accuracy", 0.0) > MAX_FRACTION and not self._has_warned_of_scale:
+            self._has_warned_of_scale = True
+            say(NO_FRACTION.format(metrics["accuracy"]))
+        if self._counts_records and not arrays:
+            return answer | self._count(metrics)
         if not arrays and "accuracy" in metrics:
             if isinstance(result, CountedMetrics):  # a Flower client reports the number itself
                 records = result.records
@@ -123,6 +141,16 @@ class Evaluations:
             self._evaluate = None
             say(f"evaluate: {error}; the network's metrics have no further evaluation")
         return answer
+
+    def _count(self, metrics: dict[str, float]) -> dict[str, int]:
+        """Return the fields `records` and `counted`, and take RECORDS out of the metrics."""
+        if (records := metrics.pop(RECORDS, None)) is None:
+            counter = self._record_counter
+            counted = counter.min_records(metrics["accuracy"]) if "accuracy" in metrics else 0
+            return {"records": counter.records, "counted": counted}
+        if not (records.is_integer() and records >= 0):
+            raise Refused(f'evaluate has to return a count as "{RECORDS}", not {records}')
+        return {"records": int(records), "counted": int(records)}
 
 
 class LateEvaluations:
@@ -151,42 +179,6 @@ class LateEvaluations:
             )
         models = [model for reference in self._models if (model := reference()) is not None]
         return Evaluations(in_evaluation_mode(models, evaluate), models).answer()
-
-
-def in_evaluation_mode(model: Any, evaluate: Callable[[], Metrics]) -> Callable[[], Metrics]:
-    """Wrap `evaluate` so that it runs without gradients, with all modules in evaluation mode."""
-    if not (models := modules_of(model)):
-        return evaluate
-
-    def evaluate_modules() -> Metrics:
-        import torch
-
-        with _modes_kept(models), torch.no_grad():
-            for module in models:
-                module.eval()
-            metrics = evaluate()
-        for module in _with_children(models):
-            # After a forward pass, FSDP2 may keep the gathered weights and use them again.
-            if hasattr(module, "reshard"):
-                module.reshard()
-        return metrics
-
-    return evaluate_modules
-
-
-@contextlib.contextmanager
-def _modes_kept(models: list[Any]) -> Iterator[None]:
-    """After the block, restore the training or evaluation mode of each single module."""
-    modes = [(module, module.training) for module in _with_children(models)]
-    try:
-        yield
-    finally:
-        for module, training in modes:
-            module.training = training
-
-
-def _with_children(models: list[Any]) -> list[Any]:
-    return [module for model in models for module in model.modules()]
 
 
 def _is_array(value: Any) -> bool:

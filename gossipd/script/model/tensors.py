@@ -18,14 +18,23 @@ from __future__ import annotations
 
 import math
 import warnings
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from gossipd.script.model.buckets import MAX_VALUES, Bucket, batches, norms, on_host, pieces
-from gossipd.script.model.names import by_unwrapped_name, unwrapped_name
+from gossipd.script.model.names import unwrapped_name
+from gossipd.script.model.selection import (
+    UNDECLARED,
+    Roles,
+    StateExtras,
+    averaged_buffers,
+    is_finite,
+    select,
+    without,
+)
 from gossipd.script.processes.ranks import Ranks, sharded_like
 from gossipd.script.protocol import Refused
-from gossipd.script.subclasses import assign, is_quantized, is_wrapper, plain
+from gossipd.script.subclasses import assign, plain
 
 if TYPE_CHECKING:
     import torch
@@ -33,21 +42,9 @@ if TYPE_CHECKING:
     Part = tuple[torch.Tensor, torch.Tensor | None]  # a tensor, and its part of a vector
 
 Shapes = list[tuple[str, tuple[int, ...]]]
-StateExtras = dict[str, dict[str, Any]]
-"""What a state_dict has besides the exchanged tensors. It has two keys:
-- `tied`: maps each further name of a tied tensor to the tensor's first name;
-- `constants`: the dtype and the values of each small buffer that is not exchanged, such as
-  BatchNorm's counters.
-"""
 Ranges = Sequence[tuple[int, int]]
 """Parts of the vector as pairs (start, stop), where stop is excluded."""
 Say = Callable[[str], None]
-# Constant buffers go to the daemon as JSON, only for exports. Those with more values are left out.
-MAX_CONSTANT_VALUES = 4096
-ORDINARY_DTYPES = (
-    *("float64", "float32", "float16", "bfloat16", "bool"),
-    *(f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)),
-)
 # The last bits of a float32 that may depend on the order in which a peer has averaged.
 NOISY_BITS = 6
 
@@ -101,10 +98,9 @@ class Tensors:
         model: torch.nn.Module | Mapping[str, torch.Tensor],
         ranks: Ranks,
         say: Say = warnings.warn,
-        shared: Container[int] = (),
+        roles: Roles = UNDECLARED,
     ) -> None:
-        """`say` prints a warning about a tensor that is not exchanged. `shared` has the ids of
-        frozen parameters that are exchanged too; they are treated as buffers. Raises Refused if the
+        """`say` prints a warning about a tensor that is not exchanged. Raises Refused if the
         tensors cannot be averaged.
         """
         self._ranks = ranks
@@ -112,19 +108,20 @@ class Tensors:
         self._model = model
         self._reported: set[str] = set()  # the names of the tensors with a printed warning
         self._paths: dict[str, list[str]] = {}  # by name, the attributes that lead to a tensor
+        self._attributes: dict[str, str] = {}  # the same for plain attributes, as a dotted path
         if isinstance(model, Mapping):
-            self._parameters = dict(model)
+            self._parameters = dict(without(model.items(), roles.personal))
             self._buffers = {}
             self.state_extras = {}
             ranks.check(self._parameters.values())
         else:
             _refuse_without_values(model)
-            self._parameters = by_unwrapped_name(model, _trained_parameters(model))
-            ranks.check(self._parameters.values())
-            self._buffers = by_unwrapped_name(
-                model, [*_averaged_buffers(model), *_shared_frozen_parameters(model, shared)]
-            )
-            self.state_extras = _state_extras(model, {**self._parameters, **self._buffers})
+            ranks.check(weight for weight in model.parameters() if weight.requires_grad)
+            selection = select(model, roles)
+            self._parameters = selection.parameters
+            self._buffers = selection.buffers
+            self._attributes = selection.attributes
+            self.state_extras = selection.state_extras
             self._find_paths(model)
             # The names of all buffers so far, to notice buffers that the script adds later.
             self._seen_buffers = {name for name, _ in model.named_buffers()}
@@ -136,8 +133,8 @@ class Tensors:
             raise Refused(f"{not_float[0]} is {dtype}; only floating-point tensors can be averaged")
         if not any(tensor.numel() for tensor in self._parameters.values()):
             raise Refused(
-                "the model has no trainable tensors: every parameter has requires_grad = False;"
-                " attach after the layers that you train were added"
+                "the model has no trainable tensors: every parameter has requires_grad = False, or"
+                " is personal; attach after the layers that you train were added"
             )
         self.parameters = [(name, tuple(tensor.shape)) for name, tensor in self._parameters.items()]
         self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
@@ -203,11 +200,11 @@ class Tensors:
         tensors = self._current_parameters() if parameters else []
         if buffers:
             tensors += self._current_buffers()
-        parts = [local_shard(tensor) for tensor in tensors]
+        parts = [local_shard(tensor) for tensor in tensors if tensor.is_floating_point()]
         # A finite norm proves that all values are finite, and needs no memory. But the norm of
         # finite values can overflow, so otherwise check each value.
         return all(
-            math.isfinite(norm) or _is_finite(part)
+            math.isfinite(norm) or is_finite(part)
             for part, norm in zip(parts, norms(parts, 2), strict=True)
         )
 
@@ -256,6 +253,10 @@ class Tensors:
         import torch
 
         for targets, parts in self._own_batches(pairs):
+            if not targets[0].is_floating_point():
+                for target, part in zip(targets, parts, strict=True):
+                    target.copy_(part.round())
+                continue
             # On the CPU, a batch has a single tensor. With 32 bits or more, it needs no rounding,
             # and is copied directly.
             if targets[0].is_cpu and targets[0].dtype.itemsize >= 4:
@@ -309,6 +310,9 @@ class Tensors:
         model = self._model
         if isinstance(model, Mapping):
             return model.get(name)
+        if name in self._attributes:
+            layer, _, attribute = self._attributes[name].rpartition(".")
+            return vars(model.get_submodule(layer)).get(attribute)
         current = _tensor_at(model, self._paths[name])
         if current is None:  # pruning and wrappers move a tensor to another place
             self._find_paths(model)
@@ -340,7 +344,7 @@ class Tensors:
         self._seen_buffers |= new
         self._current_buffers()  # refreshes `_buffers`: a new name may belong to a moved buffer
         exchanged = {id(buffer) for buffer in self._buffers.values()}
-        for name, buffer in _averaged_buffers(model):
+        for name, buffer in averaged_buffers(model):
             if name in new and id(buffer) not in exchanged:
                 self._say_once(
                     name, f"the buffer {name} was made after attach: it is not exchanged"
@@ -462,64 +466,6 @@ def _refuse_without_values(model: torch.nn.Module) -> None:
             )
         if tensor.is_meta:
             raise Refused(f"{name} has no values (device 'meta'); load the model before attach")
-
-
-def _trained_parameters(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
-    return ((name, weight) for name, weight in model.named_parameters() if weight.requires_grad)
-
-
-def _shared_frozen_parameters(
-    model: torch.nn.Module, shared: Container[int]
-) -> Iterator[tuple[str, torch.Tensor]]:
-    for name, weight in model.named_parameters():
-        if not weight.requires_grad and id(weight) in shared and weight.is_floating_point():
-            yield name, weight
-
-
-def _averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
-    """Yield the floating-point buffers of the state_dict, such as BatchNorm's statistics. Three
-    kinds are taken for constants and left out: those with infinite values (attention masks), sparse
-    ones, and quantized weights of 8 bits or less.
-    """
-    persistent = model.state_dict().keys()
-    for name, buffer in model.named_buffers():
-        is_float = buffer.dtype.is_floating_point and is_ordinary(buffer)
-        if name in persistent and is_float and not is_quantized(buffer) and _is_finite(buffer):
-            yield name, buffer
-
-
-def _is_finite(tensor: torch.Tensor) -> bool:
-    values = tensor if hasattr(tensor, "to_local") else plain(tensor)
-    return bool(values.isfinite().all())
-
-
-def is_ordinary(tensor: torch.Tensor) -> bool:
-    """Whether a tensor is dense, with real numbers that torch computes with."""
-    import torch
-
-    return (
-        tensor.layout == torch.strided
-        and str(tensor.dtype).removeprefix("torch.") in ORDINARY_DTYPES
-    )
-
-
-def _state_extras(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor]) -> StateExtras:
-    first_names = {id(tensor): name for name, tensor in exchanged.items()}
-    buffers = {
-        id(buffer)
-        for buffer in model.buffers()
-        if buffer.numel() <= MAX_CONSTANT_VALUES and is_ordinary(buffer) and not is_wrapper(buffer)
-    }
-    extras: StateExtras = {"tied": {}, "constants": {}}
-    for name, tensor in model.state_dict(keep_vars=True).items():
-        unwrapped = unwrapped_name(model, name)
-        if id(tensor) in first_names:
-            if unwrapped not in exchanged:
-                extras["tied"][unwrapped] = first_names[id(tensor)]
-        elif id(tensor) in buffers:
-            dtype = str(tensor.dtype).removeprefix("torch.")
-            extras["constants"][unwrapped] = [dtype, tensor.tolist()]
-    return extras
 
 
 def dimension(shapes: Shapes) -> int:

@@ -10,7 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, dataclass, field, fields
 from typing import Any
 
-from gossipd.script.model.tensors import Shapes, StateExtras
+from gossipd.script.model.selection import StateExtras
+from gossipd.script.model.tensors import Shapes
 from gossipd.script.protocol import VERSION, Message
 
 Properties = dict[str, tuple[str, ...]]
@@ -44,6 +45,8 @@ class Hello:
     """Properties such as a vocabulary, which are compared only with peers that have them too."""
     frozen_hashes: tuple[str, ...] = ()
     """The hash of each whole frozen tensor."""
+    untrained_hashes: tuple[str, ...] = ()
+    """Those of its buffers and other tensors (`gossipd.script.model.untrained`)."""
     has_grown: bool = False
     """Whether the script has unfrozen further layers since it first attached."""
     are_new_layers_untrained: bool = False
@@ -59,6 +62,8 @@ class Hello:
     """In a private script, the probability that a record is in a step; else 0."""
     evaluates: bool = False
     """Whether the script has a function `evaluate`."""
+    best: str = ""
+    """The metric by which the owners choose a model, after "+" or "-"; '' for no such choice."""
     counts_optimizer_steps: bool | None = None
     """True if the optimizer's steps are counted; false if the calls of `peer.step` are."""
     follows_clock: bool | None = None
@@ -120,6 +125,7 @@ class Welcome:
     """Whether the script may send `folder`, which says how a Hugging Face model is exported."""
     compares_properties: bool = False
     compares_optional_properties: bool = False
+    chooses_best: bool = False
 
     @classmethod
     def from_message(cls, message: Message) -> Welcome:
@@ -162,6 +168,7 @@ _HELLO_KEYS: _Keys = {
     "facts": ("properties", to_properties),
     "meaning": ("optional_properties", to_properties),
     "frozen": ("frozen_hashes", _to_strings),
+    "constants": ("untrained_hashes", _to_strings),
     "grown": ("has_grown", bool),
     "untrained": ("are_new_layers_untrained", bool),
     "stepped": ("has_stepped", bool),
@@ -169,6 +176,7 @@ _HELLO_KEYS: _Keys = {
     "batch_size": ("batch_size", int),
     "rate": ("sampling_rate", float),
     "evaluates": ("evaluates", bool),
+    "best": ("best", str),
     "real_steps": ("counts_optimizer_steps", bool),
     "by_clock": ("follows_clock", bool),
     "uncorrected": ("why_uncorrected", str),
@@ -195,6 +203,7 @@ _WELCOME_KEYS: _Keys = {
     "folders": ("accepts_folder", bool),
     "compares": ("compares_properties", bool),
     "meanings": ("compares_optional_properties", bool),
+    "chooses": ("chooses_best", bool),
 }
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
+from gossipd.script.model.untrained import differing, explain
 from gossipd.trial.folders import deleted_files_note, shared_files_note
 from learner.lab.scripts.owners import Owner
 
@@ -23,6 +24,11 @@ ENDED_EARLY = (
     " after those loops has run. For equal steps, loop until peer.finished"
 )
 ALL_ENDED = "all owners' loops ended before the run, and the code after those loops has run"
+OWN_PARTS = (
+    "each client of Flower scores the model on the data that it chooses, usually its own part. That"
+    " favours `alone`, which never meets the others' data. For a fair comparison, let all clients"
+    " evaluate on one test set"
+)
 CUT_SHORT = "the run has the first owner's `steps`, and other owners plan more"
 
 
@@ -34,6 +40,9 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
     first = owners[0].proposal
     if len(owners) > 1 and not first.asked_for_part_at:
         notes.append(SAME_DATA)
+    is_flower_client = not first.has_single_steps
+    if len(owners) > 1 and kind == "local" and is_flower_client:
+        notes.append(OWN_PARTS)
     if all(owner.has_ended and owner.steps == owners[0].steps for owner in owners):
         notes.append(ALL_ENDED)
     elif any(owner.has_ended for owner in owners):
@@ -44,6 +53,7 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
         notes.append(shared)
     if deleted := deleted_files_note(owner.writes_log for owner in owners):
         notes.append(deleted)
+    notes += _untrained_differences(owners)
     notes += _incomplete_means(owners, kind)
     notes += [
         f"owner {owner.number}: {owner.guard_warnings[0]}"
@@ -51,6 +61,14 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
         if owner.guard_warnings
     ][:MAX_WARNINGS]
     return notes + list(dict.fromkeys(_printed_warnings(owners)))[:MAX_WARNINGS]
+
+
+def _untrained_differences(owners: Sequence[Owner]) -> list[str]:
+    first = owners[0]
+    hashes = first.hello.untrained_hashes
+    names = {name for owner in owners for name in differing(owner.hello.untrained_hashes, hashes)}
+    buffers = first.layout.names[first.layout.parameters :]
+    return explain(sorted(names), buffers, "between the owners", donor="the first owner")
 
 
 def _incomplete_means(owners: Sequence[Owner], kind: str) -> Iterator[str]:

@@ -33,6 +33,7 @@ from gossipd.parts import PART, SEED
 from gossipd.script.laboratory.attachment import POLL_S, PROPOSAL, SETUP
 from gossipd.script.laboratory.owner_process import Start
 from gossipd.script.runs.config_values import SET
+from gossipd.script.transport.handshake import Hello
 from gossipd.system.files import remove_tree
 from gossipd.system.processes import exit_reason, may_have_lacked_memory
 from gossipd.system.shared_memory import map_memory
@@ -75,6 +76,7 @@ class Proposal:
     has_single_steps: bool  # whether it can stop after any step; a Flower client cannot
     asked_for_part_at: float  # the Unix time of its `gossipd.part` or `gossipd.split`; 0 for never
     steps: int  # the number of steps that it wants; 0 if that is unknown
+    best: str = ""  # its argument `best`, with the sign
 
     @classmethod
     def read(cls, folder: Path) -> Proposal:
@@ -99,6 +101,8 @@ class Owner(ScriptTrainer):
         self.step_times_s: list[float] = []  # for each turn, the duration of one step
         self.guard_warnings: list[str] = []
         self.last_metrics: dict[str, float] = {}  # from the last evaluation
+        # Each evaluation, with the rounds that were done then.
+        self.evaluations: list[tuple[int, Evaluation]] = []
         self._pool = pool
         self._gradients: Tensor | None = None  # the script's shared memory, if the run pools
         self._scoring = scoring_of(job, NO_RECORDS)
@@ -125,12 +129,17 @@ class Owner(ScriptTrainer):
         """Whether the script has stopped training."""
         return self._script.has_ended
 
+    @property
+    def hello(self) -> Hello:
+        """The script's description of itself."""
+        return self._script.hello
+
     def check_same_model(self, other: Owner) -> None:
         """Raise LearnerError (layout) if a real network would refuse to train this owner's model
         together with that of `other`.
         """
         try:
-            self.model.admit(other._script.hello)
+            self.model.admit(other.hello)
         except LearnerError as error:
             # Cut off the error's advice, which is for owners on a real network.
             finding = str(error).partition(". Start the run's")[0]
@@ -194,7 +203,9 @@ class Owner(ScriptTrainer):
             raise self._failure()
         evaluation = scored(evaluations[0], self._scoring, NO_RECORDS)
         self.last_metrics = evaluation.metrics
-        return [replace(evaluation, predictions=None)]
+        evaluation = replace(evaluation, predictions=None)
+        self.evaluations.append((self._round + self.turn.span - 1, evaluation))
+        return [evaluation]
 
     def _failure(self) -> LearnerError:
         """Return the error that explains why the script does not answer."""
