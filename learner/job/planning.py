@@ -7,6 +7,7 @@ The aim is the joint model's quality after a given time. As the lines get slower
 - nothing, if whole messages are quick enough;
 - compression, down to ENOUGH_BITS;
 - longer turns, until a turn takes TURN_EXCHANGES times as long as an exchange;
+- still longer turns in a short run, until a turn takes as long as an exchange;
 - fewer bits, if an exchange would take longer than the longest possible turn;
 - waiting for the transfer, once fewer bits would be too few for the turn's steps.
 """
@@ -35,7 +36,10 @@ ENOUGH_BITS = 3.0
 MIN_MEAN_BITS = 0.12
 MIN_OWN_BITS = 0.08
 TURN_EXCHANGES = 2.0  # from 1 to 3, the models are about equally good
-MIN_EXCHANGES = 25  # turns stay short enough for a run to have this many exchanges
+# Turns stay short enough for a run to have GOOD_EXCHANGES. But fewer exchanges harm less than fewer
+# bits, or than waiting for most of the time.
+GOOD_EXCHANGES = 25
+MIN_EXCHANGES = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +65,8 @@ class Owner:
     # Bytes per second at which its message reaches all receivers, while all owners send.
     rate: float = math.inf
     whole_work_s: float = 0.0  # the time to encode and average uncompressed messages
+    # How many times fewer bytes its line carries with slices than with a message for each receiver.
+    saving: float = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,13 +90,15 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
 
     work_s = max(owner.work_s or owner.whole_work_s for owner in owners)
     # How many bits for each weight each owner can send in a second.
-    speeds = [8 * owner.rate / workload.weights for owner in owners]
+    speeds = [8 * owner.rate * owner.saving / workload.weights for owner in owners]
     enough_s = ENOUGH_BITS / min(speeds)  # a transfer of ENOUGH_BITS on the slowest line
     exchange_s = min(whole_s, work_s + enough_s) if workload.can_compress else whole_s
     rounds = 1
     if workload.can_span:
         wanted = math.ceil(TURN_EXCHANGES * exchange_s / round_s)
-        rounds = max(1, min(wanted, longest_span(workload.rounds)))
+        needed = math.ceil(exchange_s / round_s)
+        rounds = max(1, needed, min(wanted, workload.rounds // GOOD_EXCHANGES))
+        rounds = min(rounds, longest_span(workload.rounds))
     turn_s = rounds * round_s
     # A transfer may always take `free_s`, because the steps then keep STEPS_SHARE of the time. To
     # carry ENOUGH_BITS, it may take as long as the turn. To carry the minimum bits, it has no
