@@ -20,6 +20,7 @@ from learner.errors import LearnerError
 from learner.protocol import messages
 from learner.protocol.channel import Received
 from learner.protocol.shared_memory import Pool
+from learner.protocol.slices import SliceCommand
 from learner.protocol.sums import SumCommand
 from learner.replies import reply_to
 from learner.session import Answer, Pause, Session
@@ -30,8 +31,6 @@ COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.RunLocal: Session.run_local,
     messages.RunAhead: Session.run_ahead,
     messages.LoadKernels: Session.load_kernels,
-    messages.GiveJointState: Session.give_joint_state,
-    messages.TakeJointState: Session.take_joint_state,
     messages.Encode: Session.encode,
     messages.Mix: Session.mix,
     messages.Meet: Session.meet,
@@ -51,6 +50,7 @@ COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.Merge: Session.merge,
     messages.Attack: Session.attack,
     messages.Judge: Session.judge,
+    **dict.fromkeys(get_args(SliceCommand), Session.exchange_slices),
     **dict.fromkeys(get_args(CandidateCommand), Session.candidate),
     **dict.fromkeys(get_args(SumCommand), Session.exchange),
 }

@@ -25,7 +25,16 @@ STUDY_IN_PROGRAMS = ("commands", "report")  # only these may import cli
 # What the other folders may use of the learner: packages that are free of torch.
 LEARNER_CONTRACT = tuple(
     f"learner.{name}"
-    for name in ("job", "metadata", "programs", "protocol", "questions", "sandbox", "schema")
+    for name in (
+        "job",
+        "metadata",
+        "programs",
+        "protocol",
+        "questions",
+        "sandbox",
+        "schema",
+        "slices",
+    )
 )
 # The laboratory computes its mixing graphs by the overlay's pure functions
 # (docs/reference/architecture.md).

@@ -15,6 +15,7 @@ from daemon.job.state.messages import (
     Announce,
     Conditions,
     Fetched,
+    InHistory,
     InJob,
     JobOffer,
     JobRequest,
@@ -148,6 +149,8 @@ class Dispatcher:
             view.on_passed(peer, note)
         if isinstance(note, Conditions):
             view.on_conditions(peer, note)
+        if isinstance(note, InHistory):
+            view.on_history(peer, note)
         if not isinstance(note, Announce):
             return True
         self._check_round(note)

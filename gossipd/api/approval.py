@@ -112,7 +112,7 @@ class ShownJob(JobStanding):
     budget: Annotated[str, "what earlier runs and the owner's limit mean for its ε, or ''"]
     totals: Annotated[list[str], "what a study's totals reveal, in sentences"]
     chosen_keys: Annotated[list[str], "the keys of [algorithm] that a script's job left to gossipd"]
-    mixes_with_all: Annotated[bool, "whether up to 16 owners mix all with all, on any line"]
+    mixes_with_all: Annotated[bool, "whether up to 32 owners mix all with all, on any line"]
     has_plan: Annotated[bool, "whether its exchanges are compressed and made rarer where needed"]
     fallback: Annotated[str, "why a script's job that names no algorithm has not scaffold, or ''"]
     template: Annotated[

@@ -4,7 +4,7 @@ Theory of operation. All members have the joint weights z. The reference r is z 
 lookahead. All members compute r alike, so it need not be sent.
 A member with the model x and the remainder e sends a compressed change q ≈ x + e − r. Then:
 - e ← x + e − r − q
-- x, z ← r + mean q
+- x, z ← r + mean q, where that mean is compressed too (`learner.exchange.reducer`)
 
 So what compression has left out is sent later (error feedback), and each script has the joint
 model. `scaffold` also compresses its tracker, and uses it as `learner.algorithms.scaffold`
@@ -16,8 +16,8 @@ Rules kept here:
 - z, the momentum and its factor beta follow from the messages alone. So every member computes them,
   even a member without a gradient of its own;
 - all members must get the same bits. So these computations avoid operations that only some
-  processors fuse, such as multiply-add. As a safeguard, the members compare their references
-  (`learner.exchange.joint_model`).
+  processors fuse, such as multiply-add. As a safeguard, the reference's digest is a part of the
+  history's head (`learner.slices`).
 """
 
 from __future__ import annotations
@@ -40,9 +40,10 @@ from learner.algorithms.scaffold import HISTORY, OF_THE_MESSAGE, Scaffold, Scaff
 from learner.algorithms.scaffold_gains import Gains
 from learner.algorithms.scaffold_passes import CAP, KEPT, Vectors
 from learner.job.fields import Field
-from learner.kernels.blocks import ZEROS, Block, Blocks, Floats, Halves
+from learner.kernels.blocks import ZEROS, Block, Blocks, Floats, Halves, even_cuts
 from learner.kernels.loading import kernels
 from learner.model.sent_values import BUFFERS
+from learner.slices.history import count_parts
 from learner.training.local_training import CORRECTION_DTYPE
 
 T = TypeVar("T")
@@ -57,8 +58,8 @@ class JointMean(Protocol):
     """The weighted mean of a round's messages. Threads may read different blocks at once."""
 
     is_new_model: bool
-    """Whether it mixes models that were trained apart: whole models, or one from the other side of
-    a network split. The move to their mean is not progress, so the momentum restarts at zero.
+    """Whether it mixes models that were trained apart: those from the two sides of a network
+    split. The move to their mean is not progress, so the momentum restarts at zero.
     """
     tracker_count: int
     """How many of the messages in the mean have a tracker."""
@@ -69,8 +70,9 @@ class JointMean(Protocol):
     def tracker(self, block: Block) -> Floats:
         """Return the mean tracker."""
 
-    def own_tracker(self, block: Block) -> Floats | None:
-        """Return this peer's tracker as it is in the mean; None if it has sent none."""
+    def own_tracker(self, block: Block) -> tuple[Floats, float] | None:
+        """Return this peer's tracker as it is in the mean, and the mixing weight of all senders
+        that have a tracker. Return None if the mean lacks this peer's."""
 
     def mix(self, block: Block, own: Floats) -> Floats:
         """Return the mean weights, and overwrite this peer's weights `own` with its next ones."""
@@ -107,7 +109,18 @@ class JointRound(Round):
     @cached_property
     def blocks(self) -> Blocks:
         """The blocks of the exchanged weights."""
-        return Blocks(self.tensor_sizes)
+        return Blocks(self.tensor_sizes, self.cuts)
+
+    @cached_property
+    def cuts(self) -> list[int]:
+        """Where the weights change from one part of the model to the next (`learner.slices`)."""
+        return even_cuts(self.weight_count, count_parts(self.weight_count))
+
+    def own_weights(self) -> Callable[[Block], Floats]:
+        """Return a function that reads a block of this peer's weights."""
+        x = self.algorithm.trainer.x
+        views = self.blocks.views(*(x[:, part].cpu() for part in self.weight_ranges))
+        return lambda block: views[block.index]
 
     def reference(self) -> Reference:
         """Return r, which is valid until the joint model changes. The memory must have z."""
@@ -211,21 +224,21 @@ class _CompiledPasses:
         momentum = self._round.blocks.array(vectors.momentum)
         capped = self._exchanged(vectors.capped)
         mean_tracker = self._exchanged(vectors.mean_tracker)
-        exact_tracker = self._round.tracker()
-        tracker_share = float(share)
+        is_usable = bool(share)
 
         def update_block(block: Block, mixed: Floats) -> tuple[float, float, float]:
             """Update the momentum, and set z to `mixed`. Then update the correction, and
             return the sums with which `Gains` compares it with the old one."""
             kernels.move(start[block.part], momentum[block.part], mixed, mean_tracker[block.index])
-            sent_tracker = self._mean.own_tracker(block)
+            # Without this peer's tracker in the mean, its correction only decays.
+            own_tracker, tracker_share = self._mean.own_tracker(block) or (ZEROS[: block.size], 0.0)
             return kernels.correct(
                 correction[block.part],
                 capped[block.index],
                 mean_tracker[block.index],
-                exact_tracker(block) if sent_tracker is None else sent_tracker,
+                own_tracker,
                 _contiguous(gradient, block),
-                tracker_share,
+                tracker_share * is_usable,
                 KEPT,
                 CAP,
             )

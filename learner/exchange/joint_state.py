@@ -30,14 +30,14 @@ def _layout(weight_count: int) -> dict[str, tuple[torch.dtype, int]]:
     }
 
 
-def encode(memory: Mapping[str, Tensor]) -> memoryview:
-    """Copy the joint state out of an algorithm's memory."""
+def encode(memory: Mapping[str, Tensor], trailer: bytes) -> memoryview:
+    """Copy the joint state out of an algorithm's memory, and append `trailer`."""
     layout = _layout(memory[START].numel())
     parts = [
         memory[name].to("cpu", layout[name][0]).flatten().view(torch.uint8)
         for name in takewhile(memory.__contains__, layout)
     ]
-    return torch.cat(parts).numpy().data
+    return torch.cat([*parts, torch.tensor(list(trailer), dtype=torch.uint8)]).numpy().data
 
 
 def decode(data: Buffer, *, weight_count: int, digest: str) -> dict[str, Tensor]:

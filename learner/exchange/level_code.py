@@ -25,6 +25,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import accumulate, chain, pairwise
 
 import msgspec
@@ -98,25 +99,34 @@ class LevelCode:
     def __init__(self, blocks: Blocks) -> None:
         self._blocks = blocks
         sizes = blocks.sizes
-        count = sizes.sum()
         by_size = numpy.argsort(sizes, kind="stable")
-        self._small_tensors = by_size[sizes[by_size].cumsum() <= SMALL_SHARE * count]
+        self._small_tensors = by_size[sizes[by_size].cumsum() <= SMALL_SHARE * sizes.sum()]
+
+    @cached_property
+    def _sample(self) -> tuple[NDArray[numpy.intp], list[NDArray[numpy.intp]]]:
+        """The tensor of each sampled value, and the sampled positions within each block."""
+        blocks = self._blocks
+        count = blocks.sizes.sum()
         # The sample is random, because evenly spaced values might hit only some columns of a
         # matrix.
         if count <= SAMPLE_VALUES:
             sampled = numpy.arange(count)
         else:
             sampled = numpy.sort(numpy.random.default_rng(0).integers(count, size=SAMPLE_VALUES))
-        # The tensor of each sampled value, and the sampled positions within each block.
-        self._sampled_tensors = sizes.cumsum().searchsorted(sampled, "right")
         by_block = numpy.split(sampled, sampled.searchsorted(blocks.starts[1:]))
-        self._sampled = [by_block[block.index] - block.part.start for block in blocks]
+        positions = [by_block[block.index] - block.part.start for block in blocks]
+        return blocks.sizes.cumsum().searchsorted(sampled, "right"), positions
 
     def encode(
         self, read: Read, bits: float, *, weights: Read | None = None
     ) -> tuple[Coded, Decoded]:
         """Encode a finite vector, and also return what the receivers will decode. For changes, pass
         the new `weights`, which show where the level is ZEROED."""
+        decoded = self.quantize(read, bits, weights=weights)
+        return self.compress(decoded), decoded
+
+    def quantize(self, read: Read, bits: float, *, weights: Read | None = None) -> Decoded:
+        """The first half of `encode`."""
         blocks = self._blocks
         inverse_steps = (1 / self._choose_steps(read, bits)).tolist()
         sums = numpy.empty((len(blocks.starts), 2))  # Σ level · value and Σ level²
@@ -131,17 +141,22 @@ class LevelCode:
             sums[block.index] = products, squares
             return kernels.pack(levels)
 
-        def compress_chunk(chunk: Sequence[Block]) -> tuple[bytes, bytes]:
-            quads, escaped = zip(*(streams[block.index] for block in chunk), strict=True)
-            compress = zstandard.ZstdCompressor(compression_params=FEW_MATCHES).compress
-            return compress(b"".join(quads)), compress(b"".join(escaped))
-
         streams = blocks.map(encode_block)
         # The least-squares unit is Σ level · value / Σ level².
         products, squares = blocks.by_tensor(numpy.add, sums).T
         units = numpy.fmin(products / squares.clip(min=1), MAX_UNIT).astype("<f4")
-        coded = Coded(units.tobytes(), in_threads(compress_chunk, blocks.chunks))
-        return coded, Decoded(units.tolist(), streams)
+        return Decoded(units.tolist(), streams)
+
+    def compress(self, decoded: Decoded) -> Coded:
+        """The second half of `encode`."""
+
+        def compress_chunk(chunk: Sequence[Block]) -> tuple[bytes, bytes]:
+            quads, escaped = zip(*(decoded.streams[block.index] for block in chunk), strict=True)
+            compress = zstandard.ZstdCompressor(compression_params=FEW_MATCHES).compress
+            return compress(b"".join(quads)), compress(b"".join(escaped))
+
+        units = numpy.array(decoded.units, "<f4").tobytes()
+        return Coded(units, in_threads(compress_chunk, self._blocks.chunks))
 
     def decode(self, coded: Coded) -> Decoded:
         """Check and decompress a vector. Raises ValueError for an invalid one."""
@@ -157,11 +172,12 @@ class LevelCode:
     def _choose_steps(self, read: Read, bits: float) -> NDArray[numpy.float64]:
         """Choose each tensor's step, so that the sample needs `bits` bits for each value."""
         blocks = self._blocks
+        sampled_tensors, positions = self._sample
 
         def survey(block: Block) -> tuple[float, float, Floats]:
             """Return the sum and the maximum of a block's magnitudes, and its sampled values."""
             values = read(block)
-            return *kernels.survey(values), values[self._sampled[block.index]]
+            return *kernels.survey(values), values[positions[block.index]]
 
         sums, largest, samples = zip(*blocks.map(survey), strict=True)
         sample = numpy.abs(numpy.concatenate(samples))
@@ -181,7 +197,7 @@ class LevelCode:
         high = 16.0
         while high - low > 0.02:
             middle = (low + high) / 2
-            if _estimate_bits(sample / steps_at(middle)[self._sampled_tensors]) > bits:
+            if _estimate_bits(sample / steps_at(middle)[sampled_tensors]) > bits:
                 low = middle
             else:
                 high = middle

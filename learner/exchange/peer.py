@@ -1,8 +1,8 @@
 """One peer's part in each round of gossip: encode its message, and mix it with the others'.
 
-There are four ways to do that, each with `encode` and `mean`: `plain`, `copies` (top-k),
-`joint_model` and `neighbour_copies`. The job chooses one of the first two. In a planned round, the
-form of this peer's message (`learner.job.forms`) may select one of the last two.
+There are four ways to do that: `plain`, `copies` (top-k), `neighbour_copies` and `sliced`. The job
+chooses one of the first two. In a planned round, the form of this peer's message
+(`learner.job.forms`) may select the third, and the commands of `learner.protocol.slices` the last.
 
 A round calls `begin_round`, `snapshot` (the local steps), `hand_over` and `apply`. In a sync job,
 `hand_over` returns the message. With a plan, the peers first agree on its form, and `encode`
@@ -39,18 +39,13 @@ from learner.exchange.joint_model import JointModel
 from learner.exchange.mixing import Sent, offered
 from learner.exchange.neighbour_copies import NeighbourCopies
 from learner.exchange.plain import PlainGossip
+from learner.exchange.sliced import SlicedExchange
 from learner.exchange.wire_format import split
-from learner.job.forms import (
-    CopyForm,
-    Form,
-    JointForm,
-    MinusOwnEarlier,
-    Whole,
-    WholeForJoint,
-)
+from learner.job.forms import CopyForm, Form, MinusOwnEarlier, Whole
 from learner.protocol.channel import Received
 from learner.protocol.messages import Encode, Meet, Message, Mix, OfferMerge, RunLocal
 from learner.protocol.shared_memory import Pool
+from learner.protocol.slices import EntryLayout
 from learner.protocol.sums import SumCommand
 from learner.training.local_training import State
 
@@ -83,6 +78,7 @@ class GossipExchange:
         )
         self.joint = JointModel(algorithm)
         self.neighbours = NeighbourCopies(self.joint)
+        self.sliced = SlicedExchange(self.joint)
         self.message_bytes = self.gossip.message_bytes
         self._command = RunLocal(0)  # of the current round
         self._unencoded: Vector | None = None  # a planned round's message, until `encode`
@@ -105,12 +101,14 @@ class GossipExchange:
         """Drop the round's message, because the round is complete or begins anew."""
         self._unencoded = None
         self._sent = None
+        self.sliced.on_turn(None)
 
     def on_model_replaced(self) -> None:
         """Drop earlier messages, which do not belong to the new model."""
         self.forget()
         self.gossip.on_model_replaced()
         self.joint.on_model_replaced()
+        self.sliced.forget()
 
     def serving(self, command: Message) -> AbstractContextManager[None]:
         """Return a context that does nothing: with gossip, every command sees this peer's model."""
@@ -151,6 +149,7 @@ class GossipExchange:
         self._command = command
         if command.turn.is_planned:
             self._unencoded = message
+            self.sliced.on_turn(first_row(message) if steps else None)
             return NO_PAYLOAD
         self._sent = (
             Sent(first_row(message)) if self._is_async else self.gossip.encode(message, command)
@@ -159,19 +158,17 @@ class GossipExchange:
 
     def encode(self, command: Encode) -> tuple[Form, memoryview]:
         """Encode a planned round's message, and return its form and its bytes. If this peer lacks
-        the joint model or the copy that the command names, the message is whole.
+        the copy that the command names, the message is whole.
         """
         if (message := self._unencoded) is None:
             raise LearnerError("job", f"round {command.round} has no message to encode")
         self._unencoded = None
         self._is_last = command.is_last
-        is_joint = isinstance(command.form, JointForm)
-        way = self.joint if is_joint else self.neighbours
-        if (changes := way.encode(first_row(message), command)) is not None:
+        if (changes := self.neighbours.encode(first_row(message), command)) is not None:
             self._sent = Sent(first_row(message), payload=memoryview(changes))
             return command.form, self._sent.payload
         self._sent = self.gossip.encode(message, self._command)
-        return WholeForJoint() if is_joint else Whole(), self._sent.payload
+        return Whole(), self._sent.payload
 
     def answer(self, command: SumCommand, payload: Received, done_rounds: int) -> Answer:
         """Raise LearnerError (job): gossip has no commands of its own."""
@@ -180,34 +177,47 @@ class GossipExchange:
     def apply(self, command: Mix, payload: Received) -> Completed:
         """Mix the messages in `payload` with this peer's message, and pass the result to the
         algorithm."""
+        use_damping(self._algorithm, torch.tensor([[command.damping]]))
+        if command.entry is not None:
+            return self._apply_entry(command, command.entry, payload)
+        if self._unencoded is not None:  # this peer has left its history, and mixes with no other
+            self.encode(Encode(command.round))
         sent = self._sent
         if sent is None or command.round != self._command.round:
             raise LearnerError(
                 "job", f"round {command.round} cannot be mixed: its local work has not been done"
             )
         others = self._arrivals(command, payload)
-        use_damping(self._algorithm, torch.tensor([[command.damping]]))
         form = command.own.form
         average: Average[object]
         reply = NO_PAYLOAD
-        if isinstance(form, JointForm | CopyForm):
-            way = self.joint if isinstance(form, JointForm) else self.neighbours
-            average = of_group = way.mean(
+        if isinstance(form, CopyForm):
+            average = of_copies = self.neighbours.mean(
                 Arrival(command.own.sender, command.own.weight, form, sent.payload), others
             )
-            self.joint.take_in(of_group.mean, command.round)
+            self.joint.take_in(of_copies.mean, command.round, is_joint=False)
             self._algorithm.trainer.check()
         else:
             average = of_gossip = self.gossip.mean(command, sent, others)
             reply = self._apply_gossip(sent, of_gossip.mean)
-        # Free what is now out of date. Plain gossip updates neither the joint state nor the copies,
-        # and a joint round does not update the copies. After the last round, neither is needed.
-        if not isinstance(form, JointForm | CopyForm) or self._is_last:
-            self.joint.drop()
+        # Plain gossip updates neither the joint state nor the copies, so free them. After the last
+        # round, neither is needed.
         if self._is_last or not isinstance(form, CopyForm):
+            self.joint.drop()
             self.neighbours.clear()
+        self.sliced.forget()
         self.forget()
         return _completed(command, average, reply)
+
+    def _apply_entry(self, command: Mix, layout: EntryLayout, payload: Received) -> Completed:
+        completed = self.sliced.apply(command, layout, payload)
+        self._algorithm.trainer.check()
+        self.neighbours.clear()
+        self.forget()
+        if command.round >= self._algorithm.settings.training.rounds:  # frees their memory
+            self.sliced.forget()
+            self.joint.drop()
+        return completed
 
     def _apply_gossip(self, sent: Sent, mixed: Vector) -> memoryview:
         """Give the algorithm the mixed message, and return an async peer's next message. After an

@@ -1,7 +1,7 @@
-"""Encodes, decodes and averages the messages of a job with a plan.
+"""Encodes, decodes and averages the messages that neighbours send each other under a plan.
 
-`joint_model` and `neighbour_copies` use this module, and define the reference of the changes. The
-algorithm's message, which is also the whole form, has these float32 values:
+`neighbour_copies` defines the reference of the changes. The algorithm's message, which is also the
+whole form, has these float32 values:
 
     | weights | buffers | scalars | tracker, only with `scaffold` |
               |<----- exact ----->|
@@ -33,7 +33,7 @@ from learner.exchange.interface import Arrival
 from learner.exchange.level_code import Coded, Decoded, LevelCode, Read
 from learner.exchange.wire_format import WireFormat
 from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, Field
-from learner.job.forms import ChangesOfJoint, Compressed, MixingRow
+from learner.job.forms import ChangesOfCopy, MixingRow
 from learner.kernels.blocks import ZEROS, Block, Floats
 from learner.kernels.loading import kernels
 from learner.protocol.channel import Buffer
@@ -47,8 +47,6 @@ class Changes(msgspec.Struct, array_like=True, frozen=True):
     exact: bytes  # the buffers and the scalars, float32
     weights: Coded  # the changes of the weights
     tracker: Coded | None  # None if the message has no tracker
-    bounds: bytes  # see `Message`; float32
-    is_from_split: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +56,6 @@ class Message:
     weights: Decoded | Vector  # compressed changes, or the weights themselves
     exact: Floats  # the buffers and the scalars
     tracker: Decoded | Read | None  # a whole message has a `Read`, a function that returns a block
-    # In changes of the joint model, [3, tensors]: each tensor's smallest value, its largest value,
-    # and 1 if the turn has left it as it was, or else 0.
-    bounds: Floats | None = None
-    # Whether the changes also have what the sender has learnt during a network split.
-    is_from_split: bool = False
 
     @property
     def changes(self) -> Decoded:
@@ -96,38 +89,22 @@ class MessageCode:
         )
 
     def encode(
-        self,
-        message: Vector,
-        change: Read,
-        bits: float,
-        *,
-        bounds: Floats | None = None,
-        is_last: bool = False,
-        is_from_split: bool = False,
-        levels: LevelCode | None = None,
+        self, message: Vector, change: Read, bits: float, *, levels: LevelCode | None = None
     ) -> bytes:
         """Encode a message with this `change` of its weights, in about `bits` bits a weight.
         `levels` is another code for that change, which `read` then needs too."""
         levels = levels or self._levels
-        exact = self._exact_of(message)
+        exact = self.exact_of(message)
         coded_tracker = tracker = None
-        # HAS_GRADIENT is the scalar "has a tracker". A run's last message needs no tracker, because
-        # no steps follow it.
-        if (
-            isinstance(self._round, JointScaffoldRound)
-            and self.exact_field(exact, HAS_GRADIENT)
-            and not is_last
-        ):
+        # HAS_GRADIENT is the scalar "has a tracker".
+        if isinstance(self._round, JointScaffoldRound) and self.exact_field(exact, HAS_GRADIENT):
             coded_tracker, tracker = self._levels.encode(
                 self._round.tracker(), TRACKER_SHARE * bits
             )
             bits *= 1 - TRACKER_SHARE
         coded, changes = levels.encode(change, bits, weights=self.weights_in(message))
-        bounds_bytes = b"" if bounds is None else bounds.tobytes()
-        self._own = Message(changes, exact, tracker, bounds, is_from_split)
-        return msgspec.msgpack.encode(
-            Changes(exact.tobytes(), coded, coded_tracker, bounds_bytes, is_from_split)
-        )
+        self._own = Message(changes, exact, tracker)
+        return msgspec.msgpack.encode(Changes(exact.tobytes(), coded, coded_tracker))
 
     def weights_in(self, message: Vector) -> Read:
         """Return a function that reads a block of the weights in a message, without a copy."""
@@ -140,13 +117,12 @@ class MessageCode:
         """Like `read`, for this peer's last message. It reuses what `encode` has computed."""
         own = self._own
         self._own = None
-        return own if own and isinstance(arrival.form, Compressed) else self.read(arrival)
+        return own if own and isinstance(arrival.form, ChangesOfCopy) else self.read(arrival)
 
     def read(self, arrival: Arrival, levels: LevelCode | None = None) -> Message | None:
         """Decode a message. Return None if it is invalid."""
-        if isinstance(arrival.form, Compressed):
-            has_bounds = isinstance(arrival.form, ChangesOfJoint)
-            message = self._read_changes(arrival.payload, levels or self._levels, has_bounds)
+        if isinstance(arrival.form, ChangesOfCopy):
+            message = self._read_changes(arrival.payload, levels or self._levels)
         else:
             message = self._read_whole(arrival.payload)
         return message if message and self._has_possible_scalars(message) else None
@@ -175,27 +151,25 @@ class MessageCode:
         message = self._wire.messages(payload, 1)[0]
         if not is_finite(message, self._round.algorithm.message_values):
             return None
-        exact = self._exact_of(message)
+        exact = self.exact_of(message)
         if not (self._has_trackers and self.exact_field(exact, HAS_GRADIENT)):
             return Message(message, exact, tracker=None)
         return Message(message, exact, by_block(message, self._exact.stop))
 
-    def _read_changes(self, payload: Buffer, levels: LevelCode, has_bounds: bool) -> Message | None:
+    def _read_changes(self, payload: Buffer, levels: LevelCode) -> Message | None:
         """Decode a compressed message. Return None if it is invalid."""
         try:
             changes = msgspec.msgpack.decode(payload, type=Changes)
-            exact = _floats(changes.exact, self._exact.stop - self._exact.start)
-            bounds = None
-            if has_bounds:
-                bounds = _floats(changes.bounds, 3 * len(self._round.tensor_sizes)).reshape(3, -1)
+            exact = finite_floats(changes.exact, self._exact.stop - self._exact.start)
             tracker = None if changes.tracker is None else self._levels.decode(changes.tracker)
             weights = levels.decode(changes.weights)
         # Deeply nested msgpack data cause a RecursionError.
         except (ValueError, msgspec.DecodeError, RecursionError):
             return None
-        return Message(weights, exact, tracker, bounds, changes.is_from_split)
+        return Message(weights, exact, tracker)
 
-    def _exact_of(self, message: Vector) -> Floats:
+    def exact_of(self, message: Vector) -> Floats:
+        """Return a message's buffers and scalars."""
         is_empty = self._exact.start == self._exact.stop
         return ZEROS[:0] if is_empty else message[self._exact].numpy().copy()
 
@@ -251,11 +225,12 @@ class Mean:
         """Return a block of the mean tracker. A message without a tracker adds nothing."""
         return _sum_of_trackers(self._trackers, block)
 
-    def own_tracker(self, block: Block) -> Floats | None:
-        """Return a block of this peer's tracker as it was sent; None if it has sent none."""
-        return (
-            None if self.own.tracker is None else _sum_of_trackers([(1.0, self.own.tracker)], block)
-        )
+    def own_tracker(self, block: Block) -> tuple[Floats, float] | None:
+        """See `JointMean`."""
+        if self.own.tracker is None:
+            return None
+        share = self._code.exact_field(self._exact, HAS_GRADIENT).item()
+        return _sum_of_trackers([(1.0, self.own.tracker)], block), share
 
 
 def _sum_of_trackers(trackers: Iterable[tuple[float, Decoded | Read]], block: Block) -> Floats:
@@ -289,7 +264,7 @@ def weighted_mean(terms: Sequence[tuple[float, Floats]]) -> Floats:
     return first + weighted_sum(((share, values - first) for share, values in others), len(first))
 
 
-def _floats(data: bytes, count: int) -> Floats:
+def finite_floats(data: bytes, count: int) -> Floats:
     """Parse exactly `count` finite float32 numbers. Raises ValueError."""
     values = numpy.frombuffer(data, dtype="<f4").copy()
     if len(values) != count or not numpy.isfinite(values).all():

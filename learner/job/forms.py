@@ -1,7 +1,7 @@
 """The forms of a round's messages, and the row by which a peer mixes them.
 
-A form also says how a message enters the mean. With a plan, peers send changes of the joint model
-(`JointForm`), or of public copies that their neighbours keep (`CopyForm`).
+A form also says how a message enters the mean. With a plan, neighbours may send changes of
+public copies (`CopyForm`). A joint model has slices in place of messages (`learner.slices`).
 """
 
 from __future__ import annotations
@@ -25,16 +25,6 @@ class TopKChanges(_Form, frozen=True):
     """With `gossip.wire` topk or sparse: the sender's public copy, or its last changes."""
 
 
-class WholeForJoint(_Form, frozen=True):
-    """A whole message to all members. The mean of these messages is a new joint model."""
-
-
-class ChangesOfJoint(_Form, frozen=True):
-    """Compressed changes of the joint model with this digest."""
-
-    digest: str
-
-
 class WholeForCopy(_Form, frozen=True):
     """A whole message where public copies are kept. It begins or repairs the sender's copy."""
 
@@ -55,34 +45,22 @@ class Unweighted(_Form, frozen=True):
     """A vector to add to the model, from an async exchange with a peer of an early release."""
 
 
-JointForm = WholeForJoint | ChangesOfJoint
 CopyForm = WholeForCopy | ChangesOfCopy
-Compressed = ChangesOfJoint | ChangesOfCopy
-Form = Whole | TopKChanges | JointForm | CopyForm | MinusOwnEarlier | Unweighted
+Form = Whole | TopKChanges | CopyForm | MinusOwnEarlier | Unweighted
 
 
-# A daemon announces its message's form as a text: WHOLE, OF_COPY and a name, a digest, or ''.
-WHOLE = "whole"
+# A daemon announces its message's form as a text: OF_COPY and a name, or ''.
 OF_COPY = "copy "
 
 
 def text_of(form: Form) -> str:
     """Write a form as that text. For '', the receiver derives the form from its own state."""
-    match form:
-        case ChangesOfJoint(digest):
-            return digest
-        case ChangesOfCopy(name):
-            return OF_COPY + name
-    return WHOLE if form == WholeForJoint() else ""
+    return OF_COPY + form.name if isinstance(form, ChangesOfCopy) else ""
 
 
 def form_in(text: str) -> Form:
     """Read the result of `text_of`."""
-    if text.startswith(OF_COPY):
-        return ChangesOfCopy(text.removeprefix(OF_COPY))
-    if text == WHOLE:
-        return WholeForJoint()
-    return ChangesOfJoint(text) if text else Whole()
+    return ChangesOfCopy(text.removeprefix(OF_COPY)) if text.startswith(OF_COPY) else Whole()
 
 
 @dataclass(frozen=True, slots=True)

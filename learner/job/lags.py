@@ -16,7 +16,6 @@ before), because both of these lack the last two rounds' steps.
 
 Rules kept here:
 - if all lags are equal, the usual weights apply;
-- a joint model is the mean of the active peers, or of all peers if none is active;
 - jobs with a robust rule ignore lags. Without its idle honest partners, or without its own model, a
   peer could have a majority of Byzantine messages;
 - peers of older protocol versions announce no lag, and count as active;
@@ -32,7 +31,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
 from learner.job.fields import mixes_by_graph
-from learner.job.forms import JointForm, MixingRow, Whole
+from learner.job.forms import MixingRow, Whole
 from learner.job.settings import Job
 
 # The limit for the sum of all w. Differences act one round late, so with a sum of 1 the models
@@ -105,12 +104,6 @@ class Lags:
     ) -> MixingRow:
         """Return the row of round `number`, with changed weights if the senders' `lags` differ from
         that of this peer's `message`. `period` and `is_complete` describe the graph."""
-        if isinstance(row.own_form, JointForm):  # the mean is a joint model
-            self.forget_messages()
-            active = [peer for peer, lag in lags.items() if not lag]
-            if active or not self.own(number):
-                return row.mean_of(active, with_own=not self.own(number))
-            return row.mean_of(lags, with_own=True)
         if not heeds_lags(self._job, number):
             return row
         fragment = number % len(self._stepped)

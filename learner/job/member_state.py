@@ -9,7 +9,7 @@ same reports, so they ignore the same claims.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from learner.job.planning import Owner
@@ -28,6 +28,11 @@ class Witness:
     # The lowest rate of a turn: the bytes of its smallest message, divided by its seconds.
     min_rate: float = 0.0
 
+    @property
+    def credible_s(self) -> float:
+        """The longest time that a partner can truly report."""
+        return SLACK * self.max_s + SLACK_S
+
 
 @dataclass(frozen=True, slots=True)
 class MemberState:
@@ -36,7 +41,7 @@ class MemberState:
 
     round: int
     overlap: int  # its steps during that exchange
-    reference_digest: str  # of its joint model, or ''
+    reference_digest: str  # of a model that others may have too, such as the initial one; or ''
     group: int  # a digest of itself and the members that train with it
     follows_plan: bool  # whether its turns can have a span and an overlap
     copies: Mapping[str, str]  # the names of the public copies that it keeps, by member
@@ -45,11 +50,12 @@ class MemberState:
     rates: Mapping[str, float] = field(default_factory=dict)  # bytes per second, by sender
     lacks_kernels: bool = False  # if so, it needs whole messages
     partners: frozenset[str] = frozenset()
-    refused: frozenset[str] = frozenset()  # the partners that may not become entrants now
+    wants_whole: bool = False  # as in `learner.slices.history.Report`
+    lacks_link: bool = False
     witness: Witness = Witness()
 
     def copy_of(self, member: str) -> str:
-        """Name the kept copy of a member's weights. The joint model stands in for a missing one."""
+        """Name the kept copy of a member's weights. The reference stands in for a missing one."""
         return self.copies.get(member, self.reference_digest)
 
 
@@ -58,12 +64,18 @@ def has_impossible_times(member: str, states: Mapping[str, MemberState]) -> bool
     witnesses = [states[other].witness for other in states if other != member]
     if not witnesses:
         return False
-    max_s = SLACK * max(witness.max_s for witness in witnesses) + SLACK_S
+    max_s = max(witness.credible_s for witness in witnesses)
     min_rate = min(witness.min_rate for witness in witnesses) / SLACK
     times = states[member].times
     if max(times.steps_s, times.work_s, times.whole_work_s) > max_s:
         return True
     return any(rate < min_rate for rate in states[member].rates.values())
+
+
+def disbelieved(states: Mapping[str, MemberState]) -> tuple[str, ...]:
+    """Return the members whose times the others contradict. With only two, either may be wrong."""
+    members = sorted(states) if len(states) > 2 else []
+    return tuple(member for member in members if has_impossible_times(member, states))
 
 
 def credible(states: Mapping[str, MemberState]) -> dict[str, MemberState]:
@@ -74,3 +86,8 @@ def credible(states: Mapping[str, MemberState]) -> dict[str, MemberState]:
         if has_impossible_times(member, states)
     }
     return {**states, **unmeasured}
+
+
+def rate_of(sender: str, states: Collection[MemberState]) -> float:
+    """Return the lowest bytes per second at which any member receives the sender's messages."""
+    return min(state.rates.get(sender, math.inf) for state in states)

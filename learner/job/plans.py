@@ -5,16 +5,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from learner.job.algorithms import SCAFFOLD
-from learner.job.planning import Plan, Workload, longest_span
+from learner.job.planning import Owner, Plan, Workload, longest_span, plan_exchange
 from learner.job.sections.plan import PlanSettings
 from learner.job.settings import Gossip, Job
 from learner.schema import Problem
 
 ALGORITHMS = (SCAFFOLD, "dpsgd")  # the algorithms that can have a plan
-MAX_OWNERS = 16  # the most peers that keep a joint model
+MAX_OWNERS = 32  # the most peers that keep a joint model
+EARLIER_MAX_OWNERS = 16  # the same in a run that a release before 0.8.0 has begun
 # Graphs whose edges are the same in each round, and carry messages both ways.
 STEADY_TOPOLOGIES = (
     "expander",
@@ -82,11 +84,11 @@ def has_default_graph(job: Job) -> bool:
     return all(getattr(job.gossip, key) == getattr(default, key) for key in keys)
 
 
-def has_joint_model(job: Job, owners: int) -> bool:
+def has_joint_model(job: Job, owners: int, max_owners: int = MAX_OWNERS) -> bool:
     """Whether so many owners keep a joint model under a plan, by all exchanging with each other.
     Otherwise each owner sends its changes only to its neighbours in the job's graph.
     """
-    return owners <= MAX_OWNERS and (has_default_graph(job) or job.gossip.topology == "complete")
+    return owners <= max_owners and (has_default_graph(job) or job.gossip.topology == "complete")
 
 
 def leaves_graph(job: Job) -> bool:
@@ -94,10 +96,10 @@ def leaves_graph(job: Job) -> bool:
     return job.trains_script and has_default_graph(job) and not job.names_graph
 
 
-def topology_for(job: Job, owners: int) -> str:
-    """Choose the topology of a job that `leaves_graph`: complete for up to MAX_OWNERS. With at most
-    degree + 1 owners, the default graph is complete already, and stays."""
-    return "complete" if job.gossip.degree + 1 < owners <= MAX_OWNERS else job.gossip.topology
+def topology_for(job: Job, owners: int, max_owners: int = MAX_OWNERS) -> str:
+    """Choose the topology of a job that `leaves_graph`: complete for up to `max_owners`. With at
+    most degree + 1 owners, the default graph is complete already, and stays."""
+    return "complete" if job.gossip.degree + 1 < owners <= max_owners else job.gossip.topology
 
 
 def with_chosen_graph(job: Job) -> Job:
@@ -131,6 +133,36 @@ def workload_of(job: Job, weights: int, whole_bytes: int) -> Workload:
         can_span=can_overlap(job),
         counts_steps=not (training.round_s or training.local_epochs),
     )
+
+
+def plan_turn(
+    job: Job,
+    workload: Workload,
+    owners: Sequence[Owner],
+    *,
+    follows_plan: bool,
+    overlap: int,
+    rounds_left: int,
+) -> tuple[tuple[float, ...], Turn]:
+    """Return each owner's bits per weight, or () for whole models; and the next turn.
+
+    `follows_plan` says whether all their turns can have a span and an overlap. `overlap` is the
+    most steps that one of them takes during this exchange.
+    """
+    may_overlap = can_overlap(job) and follows_plan
+    if len(owners) == 1:
+        plan = Plan()
+    elif job.plan.is_fixed:  # the job's own plan, as far as the members can follow it
+        has_bits = job.plan.bits and workload.can_compress
+        plan = Plan((job.plan.bits,) * len(owners) if has_bits else ())
+        if may_overlap and workload.can_span:
+            plan = replace(plan, rounds=job.plan.rounds, overlap=job.plan.overlap)
+        elif may_overlap:
+            plan = replace(plan, overlap=min(job.plan.overlap, workload.round_steps - 1))
+    else:
+        plan = plan_exchange(replace(workload, can_span=workload.can_span and may_overlap), owners)
+    overlap = min(job.plan.overlap, overlap)
+    return plan.bits, next_turn(job, plan, overlap=overlap, rounds_left=rounds_left)
 
 
 def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:

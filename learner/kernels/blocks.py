@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from itertools import accumulate, chain, groupby
+from itertools import accumulate, chain, groupby, pairwise
 from typing import Any, TypeVar
 
 import numpy
@@ -45,17 +47,21 @@ class Block:
 
 
 class Blocks:
-    """The blocks of a flat vector. `sizes` has each tensor's number of values, at least 1."""
+    """The blocks of a flat vector. `sizes` has each tensor's number of values, at least 1. No block
+    reaches across one of the positions `cuts`, which must be sorted."""
 
-    def __init__(self, sizes: Sequence[int]) -> None:
+    def __init__(self, sizes: Sequence[int], cuts: Sequence[int] = ()) -> None:
         self.sizes = numpy.array(sizes)
         self._blocks: list[Block] = []
         self._firsts = []  # the index of each tensor's first block
         for tensor, end in enumerate(accumulate(sizes)):
             self._firsts.append(len(self._blocks))
-            for start in range(end - sizes[tensor], end, BLOCK_VALUES):
-                part = slice(start, min(end, start + BLOCK_VALUES))
-                self._blocks.append(Block(len(self._blocks), tensor, part))
+            begin = end - sizes[tensor]
+            inner_cuts = cuts[bisect_right(cuts, begin) : bisect_left(cuts, end)]
+            for first, stop in pairwise([begin, *inner_cuts, end]):
+                for start in range(first, stop, BLOCK_VALUES):
+                    part = slice(start, min(stop, start + BLOCK_VALUES))
+                    self._blocks.append(Block(len(self._blocks), tensor, part))
         self.starts = numpy.array([block.part.start for block in self])
         chunks = groupby(self, lambda block: block.part.start // CHUNK_VALUES)
         self.chunks = [list(blocks) for _, blocks in chunks]
@@ -113,6 +119,13 @@ class Blocks:
             return []
         first, last = self.starts.searchsorted([part.start, part.stop - 1], "right")
         return self._blocks[first - 1 : last]
+
+
+def even_cuts(values: int, parts: int) -> list[int]:
+    """Cut a vector into equal runs that fit into a block, and return their starts. Run k belongs to
+    the part k % `parts`, so each part has the same number of them."""
+    runs = parts * math.ceil(values / (parts * BLOCK_VALUES))
+    return [run * values // runs for run in range(runs)]
 
 
 def _as_array(row: Tensor) -> NDArray[Any]:

@@ -1,12 +1,14 @@
 """Simulates peers that each have the learner's real exchange, for scripts and for fixed plans.
 
-The peers decide with the daemons' functions (`learner.job.group_plan`, `learner.job.lags`). This
-module only carries their states and bytes. All steps of a turn are taken in its last round.
+The peers decide with the daemons' functions (`learner.job.group_plan`, `learner.job.lags`) and with
+their machine (`histories`). This module only carries their states and bytes.
+
+All steps of a turn are taken in its last round.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 
@@ -14,26 +16,32 @@ from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm
 from learner.algorithms.scaffold import damping_of
 from learner.exchange.copies import Copies
-from learner.exchange.interface import NO_PAYLOAD
+from learner.exchange.interface import NO_PAYLOAD, Completed
 from learner.exchange.peer import GossipExchange
 from learner.job import damping
-from learner.job.agreement import Agreement, History
 from learner.job.forms import MixingRow
 from learner.job.group_plan import Decision, decide, group_digest
 from learner.job.lags import Lags
 from learner.job.member_state import MemberState
 from learner.job.plans import UNPLANNED, has_joint_model, workload_of
+from learner.lab.histories import Links, Member
 from learner.lab.rounds import Lockstep
 from learner.lab.weights import Round
-from learner.protocol.rounds import Encode, Mix, RunLocal, TakeJointState
+from learner.protocol.rounds import Encode, Mix, RunLocal
+from learner.protocol.shared_memory import Payload
 from learner.script.trainer import ScriptTrainer
 from learner.session.local_model import take_steps
+from learner.slices import commands, events
+from learner.slices.history import Head, Report
+from learner.slices.machine import Outside, Resting, Training
+from learner.slices.succession import Terms, first_head
 
 
 class _Peer:
     """One simulated peer: its learner's exchange, and the state that its daemon would keep."""
 
-    def __init__(self, number: int, algorithm: Algorithm) -> None:
+    def __init__(self, number: int, algorithm: Algorithm, *, round: int = 0) -> None:
+        """Begin after this round."""
         self.number = number
         self.name = f"{number:08}"  # sorts like the number, and `int` reads it
         self.algorithm = algorithm
@@ -42,9 +50,13 @@ class _Peer:
         self.decision = Decision()
         self.message = NO_PAYLOAD
         self.damping = damping.UNKNOWN  # as it announces it with its message
-        self.history = History(round=0)  # of earlier exchanges, for the rules on entrants
-        self.in_reach: list[str] = []  # the members whose states it got before this exchange
-        self.begin_turn(1)
+        self.has_turn = False  # whether it has trained a turn that is not mixed yet
+        self.has_steps = False  # whether its last turn had any
+        job = algorithm.settings
+        self.workload = workload_of(job, algorithm.fragments.values, self.exchange.message_bytes)
+        terms = Terms(job, self.workload, self.exchange.joint.arithmetic.weight_count)
+        self.member = Member(self.name, terms, self.exchange, round=round)
+        self.begin_turn(round + 1)
 
     def begin_turn(self, first_round: int) -> None:
         """Begin the turn that the last decision has named. It ends with `exchange_round`."""
@@ -54,26 +66,29 @@ class _Peer:
 
     def state(self, partners: Sequence[_Peer]) -> MemberState:
         """Return what this peer tells its partners before its next exchange."""
-        trainer = self.algorithm.trainer
-        is_last = self.exchange_round == self.algorithm.settings.training.rounds
         return MemberState(
             self.exchange_round,
             self.turn.overlap,
             self.exchange.joint.digest,
             group_digest([peer.name for peer in (self, *partners)]),
-            isinstance(trainer, ScriptTrainer) and trainer.follows_plans,
+            self.follows_plans,
             self.exchange.neighbours.names,
             self.decision.wants_copies,
             partners=frozenset(peer.name for peer in partners),
-            refused=self.history.refused(is_last=is_last),
         )
 
-    def enter(self, agreement: Agreement, state: memoryview) -> None:
-        """As an entrant, take the joint model from a holder's `state`. After a network split, this
-        peer keeps a share of its own model."""
-        completed = self.exchange_round - self.turn.span
-        share = self.history.own_share(agreement.holders, round=completed)
-        self.exchange.joint.take_state(TakeJointState(agreement.digest, share), state)
+    @property
+    def follows_plans(self) -> bool:
+        trainer = self.algorithm.trainer
+        return isinstance(trainer, ScriptTrainer) and trainer.follows_plans
+
+    def contribute(self, now: float, head: Head | None = None) -> None:
+        """Begin a sliced exchange, with the first `head` of a new history if that is given."""
+        report = Report(damping=self.damping, follows_plan=self.follows_plans)
+        head = head and self.member.founded(head)
+        state = self.exchange.joint.digest
+        trained = events.Trained(report, self.has_steps, self.exchange_round, head, state)
+        self.member.handle(trained, now)
 
     def served(self) -> memoryview:
         """Return the bytes for a receiver. With top-k that is the whole public copy, so that a
@@ -96,13 +111,14 @@ class RealExchanges(Lockstep):
         self.round += 1
         self._apply_churn()
         present = [self._peers[number] for number in self.present]
-        due = [peer for peer in present if peer.exchange_round == self.round]
+        self.local = None
         self.paces.before(self.round, self._sites)
-        list(self.for_each(self._train_turn, due))
-        self.paces.after(self.round, self.present)
-        self.local = self.x.clone() if self.keeps_local else None
-
         graph = self._weights.at(self.round)
+        if self._job.plan.bits and has_joint_model(self._job, len(present)):
+            due = self._run_histories(present)
+        else:
+            due = self._train_due(present)
+        self.paces.after(self.round, self.present)
         if self._job.plan.is_fixed:
             self._plan(due, graph)
         graph = self._transfers(due, graph)
@@ -118,29 +134,132 @@ class RealExchanges(Lockstep):
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
         """Also reset the state of a peer that joins or returns, as a new daemon would."""
         super()._bootstrap(peer, newcomers)
-        self._peers[peer] = _Peer(peer, self.peer_batches[peer])
+        self._peers[peer] = _Peer(peer, self.peer_batches[peer], round=self.round - 1)
         self._peers[peer].exchange.on_model_replaced()
-        self._peers[peer].history.on_model_replaced(self.round - 1)
-        self._peers[peer].begin_turn(self.round)
-        for other in self._peers:
-            other.history.on_restarted(self._peers[peer].name)
+
+    def _train_due(self, peers: Sequence[_Peer]) -> list[_Peer]:
+        """Train those of the peers whose turns end by now, and return them."""
+        due = [peer for peer in peers if peer.exchange_round <= self.round]
+        list(self.for_each(self._train_turn, due))
+        if self.keeps_local and self.local is None:
+            self.local = self.x.clone()
+        return due
 
     def _train_turn(self, peer: _Peer) -> None:
         """Take all steps of the peer's turn, and prepare its message."""
+        round = peer.exchange_round
         self._sites.tell(peer.algorithm.trainer)
-        command = RunLocal(self.round, rests=self._job.rests(self.round), turn=peer.turn)
+        command = RunLocal(round, rests=self._job.rests(round), turn=peer.turn)
         message = take_steps(command, peer.algorithm, peer.exchange)
         progress = peer.algorithm.take_progress()
         peer.message = peer.exchange.hand_over(message, command, progress.steps)
         self.message_bytes = peer.exchange.message_bytes
         peer.damping = float(damping_of(peer.algorithm))
+        peer.has_turn = True
+        peer.has_steps = progress.steps > 0
         if progress.steps:
-            peer.lags.on_steps(self.round)
+            peer.lags.on_steps(round)
         if progress.losses is not None:
             self.losses[peer.number] = float(progress.losses[0])
 
-    def _plan(self, due: Sequence[_Peer], graph: Round) -> None:
-        """Let each peer decide from the states that reach it, and encode its message."""
+    # Sliced exchanges.
+
+    def _run_histories(self, present: Sequence[_Peer]) -> list[_Peer]:
+        """Let the peers train and exchange slices, until all have completed this round or wait.
+        Return those that have trained their turn, and have no history for it."""
+        links = Links(
+            [peer.member for peer in present],
+            self._linked(present),
+            round=self.round,
+            records_of=lambda name: self._sites.of(int(name)),
+        )
+        outside: list[_Peer] = []
+        while True:
+            links.settle()
+            if any([self._follow_machine(peer, links.now) for peer in present]):
+                continue
+            may_train = [
+                peer
+                for peer in present
+                if isinstance(peer.member.machine.phase, Outside | Training) and peer not in outside
+            ]
+            if due := self._train_due(may_train):
+                outside += self._contribute(due, links.now)
+            elif not links.wait():
+                break
+        for peer in present:
+            self.bytes_sent[peer.number] += peer.member.sent_bytes
+            peer.member.sent_bytes = 0
+        return outside
+
+    def _linked(self, present: Sequence[_Peer]) -> dict[str, set[str]]:
+        """Draw this round's faults, and return each peer's neighbours."""
+        rows = [
+            {other: 0.0 for other in self.present if other != peer and peer in self.present}
+            for peer in range(self.count)
+        ]
+        failed = self._faults.failed(Round(rows, [1.0] * self.count), self.round)
+        return {
+            peer.name: {
+                self._peers[other].name
+                for other in rows[peer.number]
+                if failed.isdisjoint([(peer.number, other), (other, peer.number)])
+            }
+            for peer in present
+        }
+
+    def _follow_machine(self, peer: _Peer, now: float) -> bool:
+        """Begin or end a turn, if the peer's machine is ready for that. Returns whether it was."""
+        member = peer.member
+        work = member.work
+        member.work = None
+        if isinstance(member.machine.phase, Resting):
+            member.handle(events.Begin(), now)
+        elif work is None:
+            return False
+        elif isinstance(work, events.Train):
+            assert member.machine.head is not None
+            peer.decision = Decision(next_turn=work.turn)
+            peer.begin_turn(member.machine.head.round + 1)
+        elif isinstance(work, events.Commit):
+            command, payload = commands.mix_command(work.entry, me=peer.name)
+            rejected = self._apply(peer, command, payload).rejected
+            state = peer.exchange.joint.digest
+            member.handle(
+                commands.applied_event(work.entry.head, state=state, rejected=rejected), now
+            )
+            assert member.machine.head is not None
+            self._rounds_done[peer.number] = command.round
+            peer.decision = Decision(next_turn=member.machine.head.turn)
+            peer.begin_turn(command.round + 1)
+        elif isinstance(work, events.Left):
+            self._apply(peer, Mix.of_whole(peer.exchange_round, 1.0, []), [])
+            peer.decision = Decision()
+            peer.begin_turn(max(self.round, peer.exchange_round + 1))
+        return True
+
+    def _contribute(self, due: Sequence[_Peer], now: float) -> list[_Peer]:
+        """Let each peer go on with its history, or join or found one. Return the other peers."""
+        outside = [peer for peer in due if isinstance(peer.member.machine.phase, Outside)]
+        states = self._states(outside, self._weights.at(self.round))
+        without_history = []
+        for peer in due:
+            machine = peer.member.machine
+            completed = peer.exchange_round - peer.turn.span
+            if peer not in outside or machine.neighbours.to_join(after_round=completed):
+                peer.contribute(now)
+            elif head := first_head(peer.member.terms, states[peer], me=peer.name, turn=peer.turn):
+                peer.contribute(now, head)
+            else:
+                without_history.append(peer)
+        return without_history
+
+    # Whole models, and changes of copies.
+
+    def _states(
+        self, peers: Collection[_Peer], graph: Round
+    ) -> dict[_Peer, dict[str, MemberState]]:
+        """Return the states that each of the peers has: its own, and those of its partners."""
         is_with_all = has_joint_model(self._job, len(self.present))
         # Within its side, a peer reaches all others, or else its neighbours in the graph.
         partners = {}
@@ -148,24 +267,25 @@ class RealExchanges(Lockstep):
             for number in side:
                 linked = {*side} - {number} if is_with_all else {*side} & graph.rows[number].keys()
                 partners[self._peers[number]] = [self._peers[other] for other in sorted(linked)]
-        states = {peer: peer.state(others) for peer, others in partners.items()}
+        states = {peer: peer.state(others) for peer, others in partners.items()} if peers else {}
+        return {
+            peer: {member.name: states[member] for member in (peer, *partners[peer])}
+            for peer in peers
+        }
+
+    def _plan(self, due: Sequence[_Peer], graph: Round) -> None:
+        """Let each peer decide from the states that reach it, and encode its message."""
         rounds_left = self._job.training.rounds - self.round
-        for peer in due:
+        for peer, states in self._states(due, graph).items():
             decision = decide(
                 self._job,
-                workload_of(self._job, peer.algorithm.fragments.values, self.message_bytes),
-                {member.name: states[member] for member in (peer, *partners[peer])},
+                peer.workload,
+                states,
                 me=peer.name,
-                is_with_all=is_with_all,
+                is_with_all=has_joint_model(self._job, len(self.present)),
                 rounds_left=rounds_left,
                 last=peer.decision,
             )
-            peer.in_reach = [other.name for other in partners[peer]]
-            if (agreement := decision.agreement) and peer.name in agreement.entrants:
-                holder = self._peers[int(min(agreement.holders))]
-                state = holder.exchange.joint.give_state(agreement.digest)
-                self.bytes_sent[holder.number] += len(state)
-                peer.enter(agreement, state)
             command = Encode(self.round, decision.form, decision.bits, not rounds_left, peer.name)
             form, peer.message = peer.exchange.encode(command)
             peer.decision = replace(decision, form=form)
@@ -178,17 +298,16 @@ class RealExchanges(Lockstep):
             number: side for side in map(set, self._faults.sides(self.round)) for number in side
         }
         for peer in due:
-            # A plan's partners replace the graph's. `Decision.row` later gives them their weights.
-            if peer.decision.partners is not None:
+            if peer.decision.sits_out:
                 graph.own[peer.number] = 1.0
-                graph.rows[peer.number] = dict.fromkeys(map(int, peer.decision.partners), 0.0)
+                graph.rows[peer.number] = {}
             receivers = side_of[peer.number] & graph.rows[peer.number].keys()
             self.bytes_sent[peer.number] += len(receivers) * len(peer.message)
         missing = self._faults.failed(graph, self.round)
         for peer in due:
             for number in graph.rows[peer.number]:
                 sender = self._peers[number]
-                is_sent = sender.exchange_round == self.round and not sender.decision.sits_out
+                is_sent = sender in due and not sender.decision.sits_out
                 if not (is_sent and peer.decision.can_mix(sender.name, sender.decision.form)):
                     missing.add((peer.number, number))
         return graph.without(missing, push=self._job.traits.pushes)
@@ -207,27 +326,27 @@ class RealExchanges(Lockstep):
         )
         row = peer.lags.weigh(
             self.round,
-            peer.decision.row(
-                self._job, row, me=peer.name, records_of=lambda name: self._sites.of(int(name))
-            ),
+            peer.decision.row(self._job, row),
             {name: lags[name] for name in row.weights},
             message=peer.message,
             period=self._weights.period,
             is_complete=self._is_complete,
         )
-        if self._job.runs_ahead(self.round):  # the steps of `training.delay`
-            round_of(peer.algorithm).overlap()
         received = {name: messages[name] for name in row.weights}
         agreed = damping.agreed(member.damping for member in (peer, *senders))
         command, payload = Mix.of_row(self.round, row, received, me=peer.name, damping=agreed)
-        peer.exchange.apply(command, tuple(map(memoryview, payload)))
-        peer.history.after_exchange(
-            peer.decision.agreement,
-            round=self.round,
-            trained_rounds=0 if lags[peer.name] else peer.turn.span,
-            in_reach=peer.in_reach,
-            mixed=received,
-        )
+        self._apply(peer, command, payload)
+
+    def _apply(self, peer: _Peer, command: Mix, payload: Sequence[Payload]) -> Completed:
+        """End a peer's turn with a mixing."""
+        if peer.has_turn and self._job.runs_ahead(command.round):  # the steps of `training.delay`
+            round_of(peer.algorithm).overlap()
+        if command.entry is None:
+            partners = [other.sender for other in command.others]
+            trained_rounds = peer.turn.span if peer.has_steps else 0
+            peer.member.handle(events.MixedOutside(partners, command.round, trained_rounds), 0.0)
+        peer.has_turn = False
+        return peer.exchange.apply(command, tuple(map(memoryview, payload)))
 
     def _is_complete(self) -> bool:
         """Whether all present peers are neighbours, and no cut divides them."""

@@ -71,6 +71,7 @@ class Configured:
     # model begin with these weights.
     start: str = ""
     fragment_values: int = 0  # the length of a fragment that joining peers fetch (`Snapshot`)
+    buffer_values: int = 0  # how many of these are averaged buffers, and not weights
     # Whether another version of the preparation would give other inputs.
     depends_on_preparation: bool = False
     fingerprint: str = ""  # a digest of this peer's records and their split; it is never sent

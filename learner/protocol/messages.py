@@ -8,7 +8,7 @@ Numbers in a payload are little-endian. Both processes run the same version on o
 socketpair is private, so the decoder only detects programming errors.
 
 The other modules of this folder define most messages. This module exports them again, except those
-of `sums`, `means` and `records`.
+of `sums`, `means`, `slices` and `records`.
 """
 
 from __future__ import annotations
@@ -56,8 +56,6 @@ from learner.protocol.rounds import (
     Contribution,
     Encode,
     Encoded,
-    GiveJointState,
-    JointStateMoved,
     KernelsLoaded,
     LoadKernels,
     LocalDone,
@@ -68,9 +66,15 @@ from learner.protocol.rounds import (
     RanAhead,
     RunAhead,
     RunLocal,
-    TakeJointState,
 )
 from learner.protocol.scripts import AwaitScript, ScriptAttached, ScriptTold, TellScript
+from learner.protocol.slices import (
+    EntryLayout,
+    GiveJointState,
+    ReduceSlice,
+    SliceCommand,
+    SliceReply,
+)
 from learner.protocol.sums import DescribeJoint, SumCommand, SumReply, Term
 from learner.protocol.totals import Compute, Computed, ReadRows, RowsRead, TakeTotal
 from learner.protocol.weights import (
@@ -122,7 +126,6 @@ __all__ = [
     "HashModel",
     "Import",
     "Imported",
-    "JointStateMoved",
     "Judge",
     "Judged",
     "KeepCandidate",
@@ -155,7 +158,6 @@ __all__ = [
     "ScriptTold",
     "Snapshot",
     "SnapshotTaken",
-    "TakeJointState",
     "TakeTotal",
     "TellScript",
     "Working",
@@ -200,8 +202,7 @@ Command = (
     | SaveCheckpoint | AwaitScript | TellScript | ScheduleNoise | Attack | OfferMerge | Merge
     | KeepCandidate | ScoreCandidate | ChooseCandidate
     | Judge | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute
-    | TakeTotal | CompareRecords | MeanCommand | Encode | LoadKernels | GiveJointState
-    | TakeJointState
+    | TakeTotal | CompareRecords | MeanCommand | Encode | LoadKernels | SliceCommand
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
@@ -209,7 +210,7 @@ Reply = (
     | CandidateScored
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
     | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared | MeanStepDone | Encoded
-    | KernelsLoaded | JointStateMoved
+    | KernelsLoaded | SliceReply
 )  # fmt: skip
 Message = Command | Reply
 
@@ -223,6 +224,7 @@ LOOKS = (
     TellScript,
     DescribeJoint,
     GiveJointState,
+    ReduceSlice,
 )
 
 _KINDS: dict[str, type[Any]] = {cls.__name__: cls for cls in get_args(Message)}
@@ -236,7 +238,7 @@ _NESTED: dict[type[Any], dict[str, Any]] = {
     RecordsCompared: {"differences": tuple[Difference | None, ...]},
     RunLocal: {"turn": Turn},
     **{kind: {"form": Form} for kind in (Encode, Encoded)},
-    Mix: {"own": Contribution, "others": tuple[Contribution, ...]},
+    Mix: {"own": Contribution, "others": tuple[Contribution, ...], "entry": EntryLayout | None},
 }
 
 

@@ -20,6 +20,7 @@ from learner.job.damping import UNKNOWN
 from learner.job.forms import Form, MixingRow, Unweighted, Whole
 from learner.job.plans import UNPLANNED, Turn
 from learner.protocol.shared_memory import Payload
+from learner.protocol.slices import EntryLayout
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,26 +85,6 @@ class KernelsLoaded:
 
 
 @dataclass(frozen=True, slots=True)
-class GiveJointState:
-    """Return the joint state with this digest, as the payload of JointStateMoved."""
-
-    digest: str
-
-
-@dataclass(frozen=True, slots=True)
-class TakeJointState:
-    """Before Encode, change to the joint state in the payload. Answered by JointStateMoved."""
-
-    digest: str  # the expected digest of that state
-    own_share: float  # how much of its own model this peer keeps; 0 except after a network split
-
-
-@dataclass(frozen=True, slots=True)
-class JointStateMoved:
-    """The reply to GiveJointState and TakeJointState."""
-
-
-@dataclass(frozen=True, slots=True)
 class Encode:
     """Encode the message of a planned round. Answered by Encoded."""
 
@@ -163,6 +144,7 @@ class Mix:
     is_alone: bool = False  # true if no model has arrived, although this peer trains with others
     judged: str = ""  # the sender whose influence the command Judge will test; '' for none
     damping: float = UNKNOWN  # the partners' agreed `LocalDone.damping`
+    entry: EntryLayout | None = None  # in a sliced exchange, whose payload has no messages
 
     @classmethod
     def of_whole(

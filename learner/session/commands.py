@@ -46,6 +46,7 @@ from learner.privacy import budget
 from learner.protocol import messages, tensors
 from learner.protocol.channel import Received
 from learner.protocol.shared_memory import Pool
+from learner.protocol.slices import SliceCommand
 from learner.protocol.sums import SumCommand
 from learner.schema import SchemaError
 from learner.script.outliers import TurnGuard
@@ -208,6 +209,7 @@ class Session:
             values=self._algorithm.message_values,
             fragment_values=self._algorithm.fragments.values,
             message_bytes=self._exchange.message_bytes,
+            buffer_values=self._algorithm.fragments.exact,
             exchanged=(*self._algorithm.exchanged, *self._algorithm.scalars),
             keeps_sum=self._algorithm.traits.keeps_sum,
             revision=revision_of(self._job.algorithm.name),
@@ -308,15 +310,9 @@ class Session:
         form, message = self._planned_exchange.encode(command)
         return messages.Encoded(form, self._pauses.worked_s), message
 
-    def give_joint_state(self, command: messages.GiveJointState, payload: Received) -> Answer:
-        """As a holder, return the joint model and the algorithm's state for an entrant."""
-        return messages.JointStateMoved(), self._planned_exchange.joint.give_state(command.digest)
-
-    def take_joint_state(self, command: messages.TakeJointState, payload: Received) -> Answer:
-        self._planned_exchange.joint.take_state(
-            command, payload[0] if isinstance(payload, tuple) else payload
-        )
-        return messages.JointStateMoved(), NO_PAYLOAD
+    def exchange_slices(self, command: SliceCommand, payload: Received) -> Answer:
+        """Answer a command of a sliced exchange."""
+        return self._planned_exchange.sliced.answer(command, payload)
 
     @property
     def _planned_exchange(self) -> GossipExchange:

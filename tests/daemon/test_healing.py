@@ -1,6 +1,5 @@
 """Under a plan, one owner's trouble stays that owner's. Real scripts, in virtual time."""
 
-import dataclasses
 import random
 from statistics import fmean
 
@@ -10,8 +9,11 @@ import pytest
 import trio
 
 from daemon.job.exchange.planner import Planner
-from daemon.job.state.messages import Announce, Conditions, TrainState
-from learner.protocol.messages import LocalDone, Mixed, TakeJointState, Working
+from daemon.job.exchange.sliced.turns import SlicedTurns
+from daemon.job.state.messages import Announce, Conditions, InHistory, TrainState
+from learner.protocol.messages import Working
+from learner.protocol.slices import TakeJointState
+from learner.slices.history import Report
 from overlay.machine.reach import Reach
 from tests.daemon.test_plans import (
     STEPS,
@@ -38,7 +40,15 @@ async def reach(owner, round):
 
 
 def downloads(network):
-    return [stream for _, _, stream in network.lines.fetched if stream in ("model", "state")]
+    """The models and joint states that were fetched. A founder's state may have no bytes."""
+    lines = network.lines
+    kinds = [stream.partition(" ")[0] for _, _, stream in lines.fetched]
+    is_large = [size > lines.whole_bytes / 2 for size in lines.sizes[-len(kinds) :]]
+    return [
+        kind
+        for kind, large in zip(kinds, is_large, strict=False)
+        if large and kind in ("model", "state")
+    ]
 
 
 def whole_exchanges(owner):
@@ -94,22 +104,32 @@ async def befall(start, owners, event, lasts_s):
 
 
 @pytest.mark.gate
-@pytest.mark.parametrize("event", ["join", "restart", "pause", "hang", "sleep", "cut"])
-async def test_the_others_send_no_whole_message_for_an_owner_that_returns(peers, event):
+@pytest.mark.parametrize(
+    ("event", "lasts_s", "fetched"),
+    [
+        ("join", 0.0, ["model", "state"]),
+        ("restart", 20.0, ["model", "state"]),
+        *((event, 9.0, []) for event in ("pause", "sleep", "cut")),
+        ("hang", 15.0, []),
+        *((event, 45.0, ["state"]) for event in ("pause", "hang", "cut")),
+    ],
+    ids=str,
+)
+async def test_only_a_new_or_long_absent_owner_downloads(peers, event, lasts_s, fetched):
     network = Network(lines_of("abcd"), rounds=60, training={"min_peers": 2})
     owners = network.owners
     async with peers() as start:
         await begin(start, owners[:3] if event == "join" else owners)
         await reach(owners[0], 5)
-        await trio.sleep(1.5)  # a message that reaches only some makes another owner differ too
+        await trio.sleep(1.5)
         network.lines.fetched.clear()
-        await befall(start, owners, event, 20.0)
+        await befall(start, owners, event, lasts_s)
         await end(owners)
-        assert downloads(network) in (["state"], ["model", "state"])
+        assert downloads(network) == fetched
         assert not [stream for _, _, stream in network.lines.fetched if stream.startswith("probe")]
         for owner in owners[:3]:
             assert not whole_exchanges(owner)
-            assert min(row["mixed"] for row in owner.rows) == 2
+            assert min(row["mixed"] for row in owner.rows) >= 2
             assert not warnings(owner)
         assert owners[0].rows[-3]["mixed"] == 3
         assert float(owners[0].peer.model()[0]) == pytest.approx(60 * STEPS, rel=0.04)
@@ -230,7 +250,7 @@ async def train_with_a_paused_majority(peers, pause_s):
 
 async def test_a_majority_that_returns_does_not_discard_the_training_of_the_others(peers):
     network, held = await train_with_a_paused_majority(peers, 22.0)
-    assert "model" in downloads(network)
+    assert downloads(network) == ["state"] * 3
     assert held == pytest.approx(36 * STEPS, abs=STEPS)
 
 
@@ -256,25 +276,23 @@ async def test_an_owner_that_is_away_again_and_again_enters_each_time(peers, eve
         assert not warnings(first)
 
 
-@pytest.mark.parametrize(("cut_s", "last_mixed"), [(6.0, [3, 3]), (8.0, [2, 3])])
-async def test_an_owner_that_is_cut_off_right_after_each_return_is_soon_back(
-    peers, cut_s, last_mixed
-):
-    network = Network(lines_of("abcd"), rounds=110, training={"min_peers": 2})
-    first = network.owners[0]
+@pytest.mark.gate
+@pytest.mark.parametrize("down_s", [2.5, 12.0])
+async def test_a_link_that_keeps_dropping_costs_its_ends_no_exchange(peers, down_s):
+    network = Network(lines_of("abcd"), rounds=70, training={"min_peers": 2})
     async with peers() as start:
         await begin(start, network.owners)
-        await reach(first, 5)
-        for _ in range(4):
-            await trio.sleep(1.5)
-            await befall(start, network.owners, "cut", cut_s)
-            await first.peer.until(
-                lambda: [row["mixed"] for row in first.rows[-2:]] == last_mixed, 30
-            )
+        await reach(network.owners[0], 3)
+        for _ in range(9 if down_s < 3 else 3):
+            await unlink_a_and_c(start, down_s)
+            await trio.sleep(4.3)
         await end(network.owners)
-        assert not whole_exchanges(first)
-        assert min(row["mixed"] for row in first.rows) == 2
-        assert not warnings(first)
+        assert not downloads(network)
+        for owner in network.owners:
+            assert {row["mixed"] for row in owner.rows} == {3}
+            assert not warnings(owner)
+            assert (await run_of(owner))["is_complete"]
+        check_mean(network, tolerance=0.03)
 
 
 @pytest.mark.gate
@@ -292,7 +310,7 @@ async def test_owners_who_become_partners_during_a_turn_get_each_others_notes(pe
             publish(planner, digest)
 
     monkeypatch.setattr(Planner, "_publish_conditions", publish_once_without_partners)
-    network = Network(lines_of("ab"), rounds=20)
+    network = Network(lines_of("ab", 0.05), rounds=20)
     async with peers() as start:
         await begin(start, network.owners)
         await finish(network.owners, 300)
@@ -307,29 +325,28 @@ async def test_a_healthy_ring_is_complete(peers):
         assert [(await run_of(owner))["is_complete"] for owner in network.owners] == [True] * 5
 
 
-# By name: the kind of note, its wrong fields, and a part of the warning.
-FAULTS = {
+def with_status(**fields):
+    return lambda note: {"status": msgspec.structs.replace(note.status, **fields)}
+
+
+# By name: the kind of note, its wrong fields, and a part of the warning; None for no warning.
+NOTE_FAULTS = {
     "far round": (Conditions, lambda note: {"round": note.round + 10**6}, "names rounds"),
     "near round": (Conditions, lambda note: {"round": note.round + 5}, "names rounds"),
     "old round": (Conditions, lambda note: {"round": 1}, "names rounds"),
-    "round and span": (
-        Conditions,
-        lambda note: {"round": min(50, note.round + 5), "span": note.span + 5},
-        "trains, but keeps missing",
-    ),
-    "announced round": (Announce, lambda note: {"round": min(50, note.round + 9)}, ""),
-    "reported round": (
-        TrainState,
-        lambda note: {"round": min(49, note.round + 20)},
-        "names rounds",
-    ),
-    "digest and group": (Conditions, lambda note: {"base": "wrong", "group": 1}, "keeps losing"),
-    "digest": (Conditions, lambda note: {"base": "wrong"}, "keeps losing the joint model"),
+    "announced round": (Announce, lambda note: {"round": min(50, note.round + 9)}, None),
     "steps": (Conditions, lambda note: {"steps_s": 1e6}, "reports a slowness"),
     "work": (Conditions, lambda note: {"work_s": 500.0}, "reports a slowness"),
     "rates": (Conditions, lambda note: {"rates": dict.fromkeys(note.rates, 1.0)}, "reports a slow"),
-    "arithmetic": (None, None, "keeps losing the joint model"),
 }
+HISTORY_FAULTS = {
+    "reported round": (TrainState, lambda note: {"round": min(49, note.round + 20)}, None),
+    "head": (InHistory, with_status(head="wrong"), "keeps computing another"),
+    "outlook": (InHistory, with_status(outlook=2**50), None),
+    "times": (Report, None, None),
+    "arithmetic": (None, None, "keeps computing another joint model"),
+}
+FAULTS = NOTE_FAULTS | HISTORY_FAULTS
 
 
 def spoil(owner, fault):
@@ -341,38 +358,57 @@ def spoil(owner, fault):
         is_spoilt = type(note) is kind
         send(peer, msgspec.structs.replace(note, **wrong_fields(note)) if is_spoilt else note)
 
-    async def compute_wrong(command, *args, **options):
-        reply, data = await call(command, *args, **options)
-        if isinstance(reply, LocalDone | Mixed):
-            reply = dataclasses.replace(reply, reference_digest=f"wrong {reply.round}")
-        return reply, data
-
     local.send = send_wrong
-    if kind is None:
-        call = owner.peer.learner.call
-        owner.peer.learner.call = compute_wrong
+    if kind is Report:
+        turns = owner.peer.job._supervisor.current.exchange.planner.sliced
+        turns.contribute = lambda report, *arguments, **options: SlicedTurns.contribute(
+            turns, msgspec.structs.replace(report, steps_s=1e6), *arguments, **options
+        )
+    elif kind is None:
+        arithmetic = owner.peer.learner.learner._session._exchange.joint.arithmetic
+        apply_joint = arithmetic.apply_joint
+
+        def apply_wrongly(mean, round):
+            apply_joint(mean, round)
+            arithmetic.algorithm.memory["start"][0, -1] += 1
+
+        arithmetic.apply_joint = apply_wrongly
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-async def test_healthy_owners_go_on_beside_a_faulty_one_and_name_it(peers, fault):
-    network = Network(lines_of("abc"), rounds=50)
+async def train_beside_a_fault(peers, fault, upload_s):
+    network = Network(lines_of("abc", upload_s), rounds=50)
     *healthy, faulty = network.owners
     async with peers() as start:
         await begin(start, network.owners)
         await reach(faulty, 1)
         spoil(faulty, fault)
         await end(network.owners)
-        # In a run this short, the holders allow three entries, and one in the last exchange. A
-        # wrong round that fits its span hides entries from them, so no rule limits those. Ten seeds
-        # gave 4 to 6, in 15 to 25 exchanges.
-        allowed = 8 if fault == "round and span" else 4
-        assert downloads(network).count("state") <= allowed
         for owner in healthy:
             assert [row["round"] for row in owner.all_rows] == list(range(1, 51))
             assert all(row["mixed"] for row in owner.rows)
-            assert not whole_exchanges(owner)
-            assert owner.share_in_steps() > 0.4  # three entries are much for a run of 50 s
-            assert any(text.startswith(f"c {FAULTS[fault][2]}") for _, text in warnings(owner))
+            assert owner.share_in_steps() > 0.4
+            texts = [text for _, text in warnings(owner)]
+            if (named := FAULTS[fault][2]) is None:
+                assert not texts
+            else:
+                assert any(text.startswith(f"c {named}") for text in texts)
+        return network
+
+
+@pytest.mark.parametrize("fault", NOTE_FAULTS)
+async def test_healthy_owners_go_on_beside_wrong_notes_and_name_their_sender(peers, fault):
+    await train_beside_a_fault(peers, fault, upload_s=0.05)
+
+
+@pytest.mark.parametrize("fault", HISTORY_FAULTS)
+async def test_healthy_owners_compress_beside_a_faulty_one_and_name_it_on_evidence(peers, fault):
+    network = await train_beside_a_fault(peers, fault, UPLOAD_S)
+    first, *_, faulty = network.owners
+    assert not whole_exchanges(first)
+    takers = [me for me, _, stream in network.lines.fetched if "state" in stream]
+    assert takers.count(first.peer.id) <= (fault == "head")
+    if fault == "arithmetic":
+        assert warnings(faulty)[0][1].startswith("c keeps computing")
 
 
 async def test_a_tie_blames_neither_side(peers):
@@ -384,11 +420,11 @@ async def test_a_tie_blames_neither_side(peers):
         await end(network.owners)
         for owner in network.owners:
             ((_, text),) = warnings(owner)
-            assert text.startswith("the joint models of a, b keep differing, with no majority")
+            assert text.startswith("a, b keep computing different joint models")
 
 
 async def test_a_wrong_joint_state_is_refused_and_the_next_holder_is_asked(peers):
-    network = Network(lines_of("abc"), rounds=30, training={"min_peers": 2})
+    network = Network(lines_of("abc"), rounds=60, training={"min_peers": 2})
     first, _, last = network.owners
     async with peers() as start:
         await begin(start, network.owners)
@@ -401,9 +437,9 @@ async def test_a_wrong_joint_state_is_refused_and_the_next_holder_is_asked(peers
             return await call(command, answer, payload, between)
 
         last.peer.learner.call = damage_first
-        await befall(start, network.owners, "pause", 15.0)
+        await befall(start, network.owners, "pause", 35.0)
         await end(network.owners)
-        assert len({donor for _, donor, stream in network.lines.fetched if stream == "state"}) == 2
+        assert len({donor for _, donor, stream in network.lines.fetched if "state" in stream}) == 2
         assert not whole_exchanges(first)
 
 
@@ -423,7 +459,8 @@ async def test_a_run_waits_for_a_missing_link_and_names_the_pair(peers, unlinked
         del start.network._is_open
         await end(network.owners)
         assert not any(owner.peer.progress.warnings for owner in network.owners)
-        assert bool(whole_exchanges(network.owners[0])) == (unlinked_s > 60)
+        assert not whole_exchanges(network.owners[0])
+        assert {row["mixed"] for owner in network.owners for row in owner.rows} == {3}
         assert network.owners[0].plans[-2]["bits"]
 
 
@@ -443,14 +480,13 @@ async def test_a_lost_link_is_named_only_if_it_stays_away(peers, round, losses_s
         await first.peer.until_state("training")
         await reach(first, round)
         for lasts_s in losses_s:
-            rows_before = len(first.rows)
             await unlink_a_and_c(start, lasts_s)
-            assert any(row["mixed"] == 1 for row in first.rows[rows_before:])
             await trio.sleep(50)
         await end(network.owners)
         for owner in network.owners:
             is_named = any("a and c have no link" in text for _, text in warnings(owner))
             assert is_named == (max(losses_s) > 60)
+            assert {row["mixed"] for row in owner.rows} == {2}
             assert not owner.peer.progress.warnings
 
 
@@ -527,7 +563,7 @@ async def test_a_world_ends_with_one_model_a_true_record_and_no_false_warning(pe
             if event == "restart":
                 rows[victim.name] += victim.rows
             if event == "fault":
-                spoil(victim, draw.choice(["far round", "digest", "steps"]))
+                spoil(victim, draw.choice(["reported round", "head", "outlook"]))
                 await trio.sleep(lasts_s)
                 del victim.peer.job.local.send
             elif event == "no link":
@@ -548,6 +584,6 @@ async def test_a_world_ends_with_one_model_a_true_record_and_no_false_warning(pe
             if not 175 < min(truth.values()) < 185:
                 assert (await run_of(owner))["is_complete"] == (min(truth.values()) >= 180)
             for kind, text in warnings(owner):
-                is_of_fault = text[0] in troubled or (troubled and "no majority" in text)
+                is_of_fault = text[0] in troubled or (troubled and "different joint" in text)
                 assert kind == "alone" or is_of_fault, text
             assert not owner.peer.progress.warnings

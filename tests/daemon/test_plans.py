@@ -11,9 +11,12 @@ import trio
 import gossipd
 from daemon.job.exchange import planner
 from daemon.job.processes.learner_process import LearnerFailed
-from daemon.job.state.messages import Announce, Conditions
+from daemon.job.state import waiting
+from daemon.job.state.messages import Conditions, InHistory, TrainState
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Encoded, LoadKernels, LocalDone, Mixed, RunLocal, Working
+from learner.slices import commands
+from learner.slices.succession import joined
 from tests.daemon import unreliable_peers
 from tests.daemon.job.posting.test_notice_transfer import heard, listen
 from tests.daemon.test_slow_lines import Lines
@@ -30,7 +33,7 @@ pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
 @pytest.fixture(autouse=True)
 def small_model(monkeypatch):
     """The model is far smaller than a real one, and so are the rates of the lines."""
-    monkeypatch.setattr(planner, "MIN_RATE", 1000)
+    monkeypatch.setattr(waiting, "MIN_RATE", 1000)
 
 
 class Script(unreliable_peers.Script):
@@ -152,12 +155,12 @@ def lines_of(names, upload_s=UPLOAD_S, **others):
     return dict.fromkeys(names, upload_s) | others
 
 
-def check_mean(network):
+def check_mean(network, tolerance=1e-3):
     """Every owner has counted the same, and every step once."""
     steps = network.job.training.rounds * STEPS
     count, *weights = network.owners[0].peer.model().tolist()
     mean_number = np.mean([owner.number for owner in network.owners])
-    assert count == pytest.approx(steps, rel=1e-3)
+    assert count == pytest.approx(steps, rel=tolerance)
     assert np.mean(weights) == pytest.approx(mean_number * steps, rel=0.02)
 
 
@@ -434,21 +437,23 @@ async def test_only_members_that_may_train_get_the_times(peers):
         await finish(network.owners, 3000)
         assert onlooker.id in a.overlay.links
         assert heard(b, Conditions)
-        assert heard(onlooker, Announce)
+        assert heard(b, InHistory)
+        assert heard(onlooker, TrainState)
         assert not heard(onlooker, Conditions)
+        assert not heard(onlooker, InHistory)
 
 
 @pytest.mark.quick
-async def test_a_turn_of_several_rounds_is_counted_and_timed_by_rounds(peers):
+async def test_a_turn_of_several_rounds_is_counted_and_timed_by_rounds(peers, monkeypatch):
     network = Network(lines_of("ab"), rounds=17, plan={"bits": 4.0, "rounds": 3, "overlap": 12})
+    reports = []
+    monkeypatch.setattr(commands, "joined", lambda given: reports.extend(given) or joined(given))
     async with peers() as start:
         await begin(start, network.owners)
-        listen(network.owners[0].peer)
         await finish(network.owners)
         check_mean(network)
-        notes = heard(network.owners[0].peer, Conditions)
-        assert max(note.span for note in notes) == 3
-        assert [note.steps_s for note in notes] == pytest.approx([STEPS * STEP_S] * len(notes))
+        assert max(plan["rounds"] for plan in network.owners[0].plans) == 3
+        assert [report.steps_s for report in reports] == pytest.approx([STEPS * STEP_S] * 28)
         for owner in network.owners:
             assert owner.script.seen == [(step // STEPS + 1, step) for step in range(17 * STEPS)]
 

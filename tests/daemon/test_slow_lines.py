@@ -25,6 +25,7 @@ class Lines:
         self.whole_bytes = whole_bytes
         self.seconds = {peer.id: time for peer, time in seconds.items()}
         self.down, self.up, self.fetched = Counter(), Counter(), []
+        self.sizes = []  # the bytes of each fetched blob
         for peer in seconds:
             peer.overlay.fetch = self._slowly(peer.id, peer.overlay.fetch)
 
@@ -32,6 +33,7 @@ class Lines:
         async def fetch_slowly(other, scope, stream, version, progress=lambda *_: None, **options):
             answer = await fetch(other, scope, stream, version, **options)
             self.fetched.append((me, other, stream))
+            self.sizes.append(len(answer[1]))
             mine, theirs = self.seconds[me], self.seconds.get(other, 0)
             share = len(answer[1]) / self.whole_bytes if self.whole_bytes else 1
             pieces = max(1, round(share * PIECES))

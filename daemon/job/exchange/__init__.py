@@ -12,7 +12,6 @@ The connection between two peers is *slow* if one of them finds that a message t
 round. They then swap messages in the *background*, as all peers of an async job do (`edges`).
 Afterwards each adds a *delta* to its model: weight × (partner's message − own message).
 
-With a plan, members tell each other their *conditions* before each exchange: their measured times,
-and the digest of their joint model (`planner`). The digests decide who is a holder, and who an
-entrant (`learner.job.agreement`).
+With a plan, members tell each other their *conditions* before each exchange, such as their measured
+times (`planner`). To compress with one joint model, they change to the exchange in `sliced`.
 """

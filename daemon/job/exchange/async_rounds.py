@@ -21,7 +21,8 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import ClassVar
 
@@ -30,7 +31,7 @@ import trio
 from daemon.job.exchange.edges import ANSWER, ASK, Edges
 from daemon.job.exchange.idle_async import AsyncLags
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Received
-from daemon.job.exchange.interface import Averaged, Mixer, NoPlan, Setup, Trained
+from daemon.job.exchange.interface import Averaged, NoPlan, Setup, Trained
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.older_pairs import MODEL_TO_AVERAGE, OlderPairs
 from daemon.job.exchange.outbox import UNFORGED, Outbox, Outgoing
@@ -164,17 +165,21 @@ class AsyncExchange:
         """Discard the earlier messages, because their round numbers are outdated."""
         self.on_model_replaced()
 
-    async def average(self, trained: Trained, mix: Mixer) -> Averaged:
-        """Let the learner add the deltas of the completed exchanges (`mix`), and offer the result
-        as the next message. A peer that is cut off adds nothing, and its round does not count.
+    @asynccontextmanager
+    async def gathering(self, trained: Trained) -> AsyncIterator[Gathered]:
+        """Collect the deltas of the completed exchanges. A peer that is cut off adds nothing, and
+        its round does not count.
         """
         if trained.is_cut_off:
             self.on_model_replaced()  # no neighbour gets the message of this round
-            return await mix(Gathered(), counts=False)
-        averaged = await mix(await self._gather(trained), counts=True)
-        if averaged.message is not None:
+            yield Gathered(counts=False)
+        else:
+            yield await self._gather(trained)
+
+    def on_mixed(self, trained: Trained, averaged: Averaged) -> None:
+        """Offer the mixed model as the next message."""
+        if averaged.gathered.counts and averaged.message is not None:
             self._offer(trained.round, averaged.message)
-        return averaged
 
     async def finish_run(self) -> bool:
         """Accept no further exchange. Returns False (the model has not changed), because the job's

@@ -14,12 +14,10 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
 
 import trio
 
 from daemon.job.exchange.inbox import Inbox, Received
-from daemon.job.exchange.pauses import Pauses
 from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.life import State
 from daemon.job.state.local_peer import LocalPeer
@@ -104,22 +102,14 @@ class Gathering:
         is_heard = trio.current_time() < heard_at + SILENT_S
         return is_heard and view.may_announce(peer, self._run, number)
 
-    async def await_announcements(self, peers: Collection[str], number: int) -> None:
-        """Wait until these neighbours have trained round `number`, or will not."""
-        began = trio.current_time()
-        while any(self.may_announce(peer, number, began) for peer in peers):
-            with trio.move_on_after(CHECK_S):
-                await self._local.changed()
-
     async def gather(
-        self, number: int, partners: tuple[str, ...], local_s: float, pauses: Pauses | None = None
+        self, number: int, partners: tuple[str, ...], local_s: float
     ) -> dict[str, Received]:
         """Return the messages of round `number` that arrive in time, by partner. `local_s` is the
-        duration of this round's local training. If `pauses` is given, the round also waits for
-        partners whose owners have paused them.
+        duration of this round's local training.
         """
         try:
-            await self._wait(number, partners, local_s, pauses)
+            await self._wait(number, partners, local_s)
         finally:
             self._local.progress.waits.wait_for((), trio.current_time())  # clears the status
         received = {}
@@ -130,9 +120,7 @@ class Gathering:
                 self._slow.forget(peer)  # a connection that delivers in time is fast
         return received
 
-    async def _wait(
-        self, number: int, partners: tuple[str, ...], local_s: float, pauses: Pauses | None
-    ) -> None:
+    async def _wait(self, number: int, partners: tuple[str, ...], local_s: float) -> None:
         """Wait until all messages of the round are here, or no missing one is worth waiting for."""
         began = trio.current_time()
         others_arrived_at = math.inf
@@ -158,9 +146,6 @@ class Gathering:
                 for peer in missing
             )
             if not may_any_arrive:
-                # `pauses.wait` returns True if it has waited for a paused partner.
-                if pauses and await pauses.wait(partial(self._unannounced, missing, number)):
-                    continue
                 break
             still_training = [
                 peer for peer in missing if self._local.view.may_announce(peer, self._run, number)
@@ -175,9 +160,6 @@ class Gathering:
         for peer in missing:
             self._local.view.on_missing(peer, number)
             self._continue_without(peer, number, durations_s)
-
-    def _unannounced(self, peers: Sequence[str], number: int) -> list[str]:
-        return [peer for peer in peers if self._local.view.announced(peer, number) is None]
 
     def _may_arrive(
         self, peer: str, number: int, durations_s: Mapping[str, float], began: float, now: float

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import trio
@@ -24,6 +24,7 @@ from gossipd.api.metrics import ExchangePlan
 from learner.job.damping import UNKNOWN
 from learner.job.forms import MixingRow
 from learner.protocol.channel import Buffer
+from learner.slices.history import Entry
 from overlay.identity.ids import short
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import Offer
@@ -114,6 +115,15 @@ class Incoming:
 
 
 @dataclass(frozen=True, slots=True)
+class GatheredEntry:
+    """The results of a sliced exchange."""
+
+    entry: Entry
+    judged_changes: Sequence[bytes]  # of the partner `Trained.judged`; empty if they have not come
+    judged_s: float  # how long the round has waited for them
+
+
+@dataclass(frozen=True, slots=True)
 class Gathered:
     """What a round has collected for mixing: the partners' messages by peer id, and their row."""
 
@@ -133,15 +143,18 @@ class Gathered:
     # The neighbours of whose models the learner has to keep copies (`copies`).
     copies: tuple[str, ...] = ()
     exchanged: tuple[str, ...] = ()  # peers whose background exchanges were just added
-    # The peers whose updates are in a secure sum, and so are not in `received`.
+    # The peers whose updates are in a secure sum or in an entry, and so are not in `received`.
     summed: tuple[str, ...] = ()
     # The wait for a paused partner or a sum group, which does not count as the round's time. It has
     # nothing to do with idle peers.
     idle_s: float = 0.0
-    sits_out: bool = False  # true if this peer lacks the joint model, and so exchanges nothing
+    sits_out: bool = False  # true if this peer's message has reached no partner of a joint model
     # The plan of this exchange; None if it is the same as without a plan.
     plan: ExchangePlan | None = None
     damping: float = UNKNOWN  # on which the partners agree (`learner.job.damping`)
+    counts: bool = True  # false if the round has to be repeated
+    entry: GatheredEntry | None = None
+    twins: tuple[str, ...] = ()  # the partners whose change of a slice equals this peer's
 
     @property
     def models(self) -> int:
@@ -157,6 +170,7 @@ class Gathered:
         return replace(
             self,
             received=received,
+            entry=self.entry and replace(self.entry, judged_changes=()),
             row=replace(self.row, earlier={}),
             unweighted_deltas=(bytearray(),) * len(self.unweighted_deltas),
         )

@@ -2,16 +2,15 @@
 
 To add an exchange, write a class and list it in `daemon.job.round.modes`.
 
-A round calls `before_training`, trains, and calls `average`. The exchange decides everything in
-between: what it offers, what it fetches and waits for, and in how many phases. It can send its own
+A round calls `before_training`, trains, and mixes what `gathering` has collected. The exchange
+decides what it offers, what it fetches and waits for, and in how many phases. It can send its own
 commands to the learner between the phases.
 
 Every exchange keeps these rules:
 - it tells its neighbours about each round, by `Announce` or `LocalPeer.send_state`. Otherwise they
   take this peer to be behind, and it is no longer their partner;
-- it limits its own waiting, or says why it waits. No other code notices that `average` hangs,
-  because this peer reports that it is working meanwhile;
-- `average` calls `mix` exactly once, because this completes the round in the learner.
+- it limits its own waiting, or says why it waits. No other code notices that `gathering` hangs,
+  because this peer reports that it is working meanwhile.
 
 In plain gossip, each peer has its own model, and a round that does not count still trains that
 model. If the exchange is all or nothing, such a round is discarded: the peer returns to the joint
@@ -20,7 +19,8 @@ model, and the round has no result and uses up none of the job's rounds.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import ClassVar, Protocol, runtime_checkable
 
@@ -34,7 +34,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Note
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.damping import UNKNOWN
-from learner.job.plans import UNPLANNED, Turn
+from learner.job.plans import MAX_OWNERS, UNPLANNED, Turn
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import Configured, LocalDone, Mixed
@@ -53,10 +53,11 @@ class Setup:
     job: Job
     configured: Configured  # the learner's reply to Configure
     take_model: TakeModel
-    # The next two are functions, because the leader may announce them after the run has begun:
-    # whether the run has a plan, and whether a small network mixes on the complete graph.
+    # These are functions, because the leader may announce them after the run has begun: whether the
+    # run has a plan, whether a small network mixes on the complete graph, and up to which size.
     has_plan: Callable[[], bool] = lambda: False
     mixes_with_all: Callable[[], bool] = lambda: False
+    max_owners: Callable[[], int] = lambda: MAX_OWNERS
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +75,10 @@ class Trained:
     is_run_over: Callable[[], bool] = lambda: False
     is_idle: bool = False  # True if the round has taken no training step (`learner.job.lags`)
     damping: float = UNKNOWN  # for the partners (`learner.job.damping`)
+    # The partner of a joint model whose influence is measured in this round, or ''.
+    judged: str = ""
+    # Waits for the work that runs beside the exchange. Only then may the learner's state change.
+    finish_side_work: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,18 +87,7 @@ class Averaged:
 
     gathered: Gathered  # without the bytes of the messages
     mixed: Mixed  # the learner's reply
-    # False if the round has to be repeated.
-    counts: bool
     message: Outgoing | None  # in async jobs, the next message for the neighbours
-
-
-class Mixer(Protocol):
-    """Gives a round's messages to the learner."""
-
-    async def __call__(self, gathered: Gathered, *, counts: bool) -> Averaged:
-        """Average the gathered messages into the model. If `counts` is false, the round is repeated
-        with new batches. Raises LearnerFailed, LearnerDied.
-        """
 
 
 @runtime_checkable
@@ -128,11 +122,19 @@ class PlansTurns(Protocol):
 
     @property
     def joint_partners(self) -> tuple[str, ...]:
-        """After `encode`: the linked members with which this peer makes the next joint model."""
+        """The members with which this peer makes the next joint model."""
 
     @property
     def is_turn_begun(self) -> bool:
-        """Whether a partner that has this peer's joint model has begun the next turn."""
+        """Whether a partner that has this peer's joint model has ended the next turn's steps."""
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether this turn has no steps, and only mixes an exchange that this peer has missed."""
+
+    @property
+    def catches_up(self) -> bool:
+        """Whether the exchange itself brings this peer to its partners' model and round."""
 
     def doubts(self, peer: str) -> bool:
         """Whether the round that this neighbour reports is implausible. This peer then jumps to
@@ -150,6 +152,8 @@ class NoPlan:
     warning = NO_MESSAGE
     joint_partners: tuple[str, ...] = ()
     is_turn_begun = False
+    is_replaying = False
+    catches_up = False
 
     def doubts(self, peer: str) -> bool:
         return False
@@ -206,8 +210,12 @@ class Exchange(Protocol):
         """Begin round `number`. Returns whether the participating peers have changed since the last
         round."""
 
-    async def average(self, trained: Trained, mix: Mixer) -> Averaged:
-        """Exchange this round's messages with the neighbours, and return the result of `mix`."""
+    def gathering(self, trained: Trained) -> AbstractAsyncContextManager[Gathered]:
+        """Exchange this round's messages with the neighbours. Within the block, the caller lets the
+        learner mix them, and calls `on_mixed`."""
+
+    def on_mixed(self, trained: Trained, averaged: Averaged) -> None:
+        """Take the result of the mixing."""
 
     async def finish_run(self) -> bool:
         """After the last round, complete what is open. Returns whether this changed the model."""

@@ -25,14 +25,14 @@ import trio
 from daemon.job.exchange.inbox import NEWEST
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.group import Group
-from daemon.job.state.messages import Conditions
+from daemon.job.state.messages import Conditions, InHistory
+from learner.slices.events import RESULT, STATE
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer
 
 PROBE = "probe"  # a probe is requested under the stream name "probe SIZE", with its size in bytes
-STATE = "state"  # the stream from which an entrant fetches the joint model (`joint_states`)
 # The streams and notes that may leave this peer only in a job with a plan.
-PLANNING = AllowedMessages(streams=(PROBE, STATE), notes=(Conditions,))
+PLANNING = AllowedMessages(streams=(PROBE, RESULT, STATE), notes=(Conditions, InHistory))
 KEPT = 3  # the number of transfers whose median is the rate
 # The first probe has FIRST_PROBE_BYTES. Each further probe is GROWTH times as large, until a probe
 # takes at least PROBE_S, which is long enough to tell the rate. A probe is given up after
@@ -70,6 +70,10 @@ class LineRates:
     def of(self, peers: Iterable[str]) -> dict[str, float]:
         """Return the rates of those peers that have one."""
         return {peer: median(self._lines[peer].rates) for peer in peers if peer in self._lines}
+
+    def known(self) -> list[float]:
+        """Return the rates of all peers that have one."""
+        return list(self.of(self._lines).values())
 
     def add(self, peer: str, size_bytes: int, duration_s: float) -> None:
         """Record a transfer. A peer's first one counts KEPT times, as the start of its median."""

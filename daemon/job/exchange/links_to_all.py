@@ -9,8 +9,8 @@ import trio
 from daemon.job.life import Activity, State
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.waiting import REPORT_S
-from learner.job.plans import topology_for
-from learner.job.sections.plan import JOINT_MODEL_SINCE
+from learner.job.plans import EARLIER_MAX_OWNERS, topology_for
+from learner.job.sections.plan import JOINT_MODEL_SINCE, SLICES_SINCE
 from learner.job.settings import Job
 
 LINKS_S = 5.0  # how long a round waits for links that it has just asked for
@@ -54,8 +54,8 @@ def overdue_links(local: LocalPeer) -> set[str]:
 async def await_first_links(local: LocalPeer) -> None:
     """Before a run's first round, wait for the missing links to the other members.
 
-    Without all links, a plan cannot compress. Whole models would then fill the lines, and hold up
-    the opening of those links. A link that is already overdue, as in a later run, is not awaited.
+    The first exchanges would otherwise fill the lines, and hold up the opening of those links.
+    A link that is already overdue, as in a later run, is not awaited.
     """
     me = local.name_of(local.overlay.my_id)
     overdue = overdue_links(local)
@@ -70,15 +70,14 @@ async def await_first_links(local: LocalPeer) -> None:
             overdue = overdue_links(local)
 
 
-def choose_graph(local: LocalPeer, job: Job) -> None:
+def choose_graph(local: LocalPeer, job: Job, *, max_owners: int) -> None:
     """Choose the complete graph while the network is small. The job's own topology stays if a
     neighbour's release is too old to make the same choice."""
     overlay = local.overlay
     learners = overlay.graph.learners()
-    name = job.gossip.topology
-    if all(
-        overlay.version_of(peer) >= JOINT_MODEL_SINCE for peer in overlay.links.keys() & learners
-    ):
-        name = topology_for(job, len(learners))
+    oldest = min(map(overlay.version_of, overlay.links.keys() & learners), default=SLICES_SINCE)
+    if oldest < SLICES_SINCE:
+        max_owners = EARLIER_MAX_OWNERS if oldest >= JOINT_MODEL_SINCE else 0
+    name = topology_for(job, len(learners), max_owners)
     if overlay.graph.choice.name != name:
         overlay.set_topology(replace(overlay.graph.choice, name=name))

@@ -28,12 +28,10 @@ class PartnerNotes:
         self._rounds = rounds
         self.newest: dict[str, Conditions] = {}
         self.impossible: set[str] = set()  # the senders whose newest note has an impossible round
-        # Notes whose senders are gone, or have sent one for a later exchange. They still count for
-        # their own exchange, because other partners may have planned it with them.
+        # Notes whose senders have sent one for a later exchange. They still count for their own.
         self._earlier: dict[str, Conditions] = {}
         # The members that are known to use a plan: they have sent a note since their last restart.
         self.with_plan: set[str] = set()
-        self._recent_senders: set[str] = set()
         for peer in local.view.states():
             note = local.view.conditions(peer)
             if note and note.run == run and self._is_possible(peer, note):
@@ -47,7 +45,6 @@ class PartnerNotes:
     def add(self, peer: str, note: Conditions) -> None:
         """Keep a neighbour's newest note."""
         self.with_plan.add(peer)
-        self._recent_senders.add(peer)
         if peer in self.newest and self.newest[peer].round < note.round:
             self._earlier[peer] = self.newest[peer]
         if self._is_possible(peer, note):
@@ -57,12 +54,6 @@ class PartnerNotes:
             self.impossible.add(peer)
             self.newest.pop(peer, None)
 
-    def take_recent_senders(self) -> set[str]:
-        """Return the neighbours that have sent a note since the last call."""
-        senders = self._recent_senders
-        self._recent_senders = set()
-        return senders
-
     def _is_possible(self, peer: str, note: Conditions) -> bool:
         """Whether the note's exchange is at most one turn after its sender's completed rounds."""
         # The view may be one round behind, because it takes an announced round as completed only
@@ -71,11 +62,9 @@ class PartnerNotes:
         return completed <= note.round <= min(self._rounds, completed + 1 + note.span)
 
     def forget(self, peer: str) -> None:
-        """Stop expecting a neighbour that is gone or has restarted. `of_exchange` keeps its
-        note."""
+        """Stop expecting a neighbour that is gone or has restarted."""
         self.impossible.discard(peer)
-        if note := self.newest.pop(peer, None):
-            self._earlier[peer] = note
+        self.newest.pop(peer, None)
 
     def end_turn(self, number: int) -> None:
         """Drop the `_earlier` notes of the exchanges up to `number`, which are over."""
@@ -86,9 +75,7 @@ class PartnerNotes:
         return self.newest[peer].round if peer in self.newest else 0
 
     def of_exchange(self, number: int) -> dict[str, Conditions]:
-        """Return all notes for an exchange, also of members that have stopped since. Members that
-        are blocked or outside a closed study are ignored.
-        """
+        """Return all notes for an exchange, except those of members that this peer ignores."""
         return {
             peer: note
             for peer, note in (*self._earlier.items(), *self.newest.items())
@@ -124,7 +111,8 @@ def state_in(note: Conditions, members: Collection[str]) -> MemberState:
         # An unknown partner keeps its short id. If it were dropped, this peer could find two sets
         # equal that differ at other peers.
         frozenset(ids.get(name, name) for name in note.partners),
-        frozenset(ids.get(name, name) for name in note.refused),
+        note.wants_whole,
+        bool(note.unlinked),
         Witness(note.max_s, note.min_rate),
     )
 

@@ -1,18 +1,16 @@
-"""Measures what a plan needs, and exchanges that with the partners of a sync job.
+"""Chooses each turn of a sync job with a plan, and whether its exchange is sliced.
 
-Theory of operation. Members with a joint model are all linked. Before each exchange, each sends the
-others its `Conditions`. From these notes all find the same form of the messages, and the same next
-turn (`learner.job.group_plan`). The messages then travel as in any sync round. An exchange has the
-number of its turn's last round. For example, a turn with span 4 that begins with round 9 ends with
-exchange 12. In a large network, or one with a named topology, the same happens among neighbours.
+Theory of operation. While a peer has no history (`learner.slices`), it sends its partners its
+`Conditions` before each exchange. From these notes all find the same next turn, and the form of the
+messages (`learner.job.group_plan`). An exchange has the number of its turn's last round. For
+example, a turn with span 4 that begins with round 9 ends with exchange 12. If all members exchange
+with all, and their plan compresses, they found a history. Its head then has the plan.
 
 Rules kept here:
-- a note is sent when a turn begins, so that it travels during the steps. If the joint model's
-  digest is not known yet then, the note is sent after the steps;
-- only messages whose form fits are mixed. What a lost exchange leaves unsent is sent later;
-- a member that is out of step, as after a join, ends its turn with the others' next exchange. If it
-  lacks their joint model, it becomes an entrant, and fetches the *joint state*: that model with the
-  algorithm's history;
+- a note is sent when a turn begins, so that it travels during the steps. In the first turn, it is
+  sent after the steps;
+- a peer that finds a history among its neighbours joins that, and waits for no note;
+- a member that is out of step, as after a join, ends its turn with the others' next exchange;
 - a round waits for every line of at least MIN_RATE, so a slow line does not reduce a member's
   weight in the average;
 - with a partner that plans nothing, such as an older release, all rounds run as without a plan.
@@ -23,14 +21,12 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Mapping
 from dataclasses import replace
-from functools import partial
 
 import trio
 
 from daemon.job.exchange.gathering import CHECK_S, Gathering
-from daemon.job.exchange.inbox import Received
-from daemon.job.exchange.interface import Setup, Trained
-from daemon.job.exchange.joint_states import JointStates
+from daemon.job.exchange.inbox import Gathered
+from daemon.job.exchange.interface import Averaged, Setup, Trained
 from daemon.job.exchange.line_rates import LineRates
 from daemon.job.exchange.links_to_all import (
     await_first_links,
@@ -40,18 +36,19 @@ from daemon.job.exchange.links_to_all import (
 )
 from daemon.job.exchange.own_times import OwnTimes
 from daemon.job.exchange.partner_notes import PartnerNotes, state_in, unlinked_pairs
-from daemon.job.exchange.pauses import Pauses
+from daemon.job.exchange.sliced.driver import Driver
+from daemon.job.exchange.sliced.turns import SlicedTurns
 from daemon.job.exchange.troubles import Troubles
 from daemon.job.life import State
 from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.state import waiting
 from daemon.job.state.messages import Conditions
 from daemon.job.state.neighbours import tolerated_lead
-from daemon.job.state.waiting import MIN_RATE, WaitsForAll
 from gossipd.api.metrics import ExchangePlan
 from gossipd.messages import Message
-from learner.job.agreement import Agreement, History
-from learner.job.forms import ChangesOfJoint, Compressed, Whole, form_in
+from learner.job.forms import ChangesOfCopy, Whole
 from learner.job.group_plan import Decision, decide, group_digest
+from learner.job.member_state import MemberState, disbelieved
 from learner.job.planning import MIN_MESSAGE_BYTES, Plan
 from learner.job.plans import (
     UNPLANNED,
@@ -62,7 +59,7 @@ from learner.job.plans import (
     next_turn,
     workload_of,
 )
-from learner.job.sections.plan import OUTER_RULE_SINCE, PLANS_SINCE
+from learner.job.sections.plan import PLANS_SINCE, SLICES_SINCE
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
     Encode,
@@ -70,13 +67,17 @@ from learner.protocol.messages import (
     KernelsLoaded,
     LoadKernels,
     LocalDone,
-    Mixed,
     ScriptTold,
-    TakeJointState,
     TellScript,
 )
+from learner.slices.events import MixedOutside
+from learner.slices.history import Head, Report
+from learner.slices.succession import Terms, first_head
 from overlay.identity.ids import short
-from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.transfer.data_link import Blob
+from overlay.wire.messages import Want
+
+NO_MESSAGE = memoryview(bytearray())  # of a turn whose exchange is sliced
 
 
 class Planner:
@@ -94,28 +95,30 @@ class Planner:
         self._gathering = gathering
         self._may_have_plan = may_have_plan(setup.job)
         self._workload = workload_of(setup.job, configured.fragment_values, size)
+        self._terms = Terms(
+            setup.job, self._workload, configured.fragment_values - configured.buffer_values
+        )
         self.rates = LineRates(setup.local.overlay, run=setup.run, message_bytes=size)
         self.turn = UNPLANNED
         self.exchange_round = 0  # the last round of a planned turn, or 0
         # The first turn covers the rounds whose steps a checkpoint has not mixed yet.
         self.decision = Decision(next_turn=Turn(configured.resumed_span))
-        self.waited_s = 0.0  # for the partners' conditions and a joint state, in this turn
-        self.pauses = Pauses(setup.local, setup.job.peers_needed)
+        self.waited_s = 0.0  # for the partners' conditions, in this turn
+        self.smallest_bytes = 0  # of the messages in this turn's exchange
         self._notes = PartnerNotes(setup.local, run=setup.run, rounds=setup.job.training.rounds)
-        self._history = History(configured.round)  # who has mixed with this peer, and who entered
-        self._states = JointStates(setup, min_rate=MIN_RATE)
         self._troubles = Troubles(setup.local)  # warns of members that keep disturbing the plan
         self._times = OwnTimes()
+        self._driver = Driver(setup, self._terms, gathering, self.rates)
+        self.sliced = SlicedTurns(
+            setup, self._driver, self.rates, self._times, wants_whole=self._wants_whole
+        )
         self._is_with_all = True  # false if only neighbours in the graph exchange
         self._own_conditions: Conditions | None = None  # as they were sent last
         self._informed: set[str] = set()  # the neighbours to which those were sent
         self._mixed_with: Collection[str] = ()  # in the last exchange
         self._turn_began = 0.0
-        # True if the model was copied from a neighbour after the run's start, and so is outdated
-        # already. It then gets no digest. Otherwise several joiners with the same copy could
-        # outvote the members that have trained on, and become the holders.
-        self._is_copied = False
-        # The digest of the joint model: '' if there is none, None while only the learner knows it.
+        # The digest of a model that neighbours may have too: '' if there is none, None while only
+        # the learner knows it.
         self._reference_digest: str | None = None
         # By peer: the name of the copy of its model that the learner keeps.
         self._copy_names: Mapping[str, str] = {}
@@ -131,9 +134,18 @@ class Planner:
 
     @property
     def joint_partners(self) -> tuple[str, ...]:
-        """After `encode`: the linked members with which this peer makes the next joint model."""
-        links = self._local.overlay.links
-        return tuple(peer for peer in self.decision.partners or () if peer in links)
+        """The members with which this peer makes the next joint model."""
+        return self.sliced.partners
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether this turn only mixes an exchange that this peer has missed."""
+        return self.sliced.is_replaying
+
+    @property
+    def catches_up(self) -> bool:
+        """Whether this peer has a history, or can join one."""
+        return self.sliced.is_in_use or (self._sees_history and self._can_join)
 
     @property
     def lead(self) -> int:
@@ -149,16 +161,19 @@ class Planner:
         return bool(self._own_conditions or self._notes.newest)
 
     @property
-    def _last_joint_partners(self) -> Collection[str]:
-        """The partners with which the last exchange has made a joint model."""
-        return self._mixed_with if self.joint_partners else ()
+    def is_turn_begun(self) -> bool:
+        """Whether a partner that has this peer's joint model has ended the next turn's steps."""
+        return self.sliced.is_awaited
 
     @property
-    def is_turn_begun(self) -> bool:
-        """Whether a partner that has this peer's joint model has begun the next turn."""
+    def _sees_history(self) -> bool:
+        """Whether a neighbour has a history that is not behind this peer."""
         completed = self._local.progress.position.round
-        notes = [self._notes.newest.get(peer) for peer in self._last_joint_partners]
-        return any(note is not None and note.round - note.span == completed for note in notes)
+        return bool(self._driver.machine.neighbours.to_join(after_round=completed))
+
+    @property
+    def _can_join(self) -> bool:
+        return self._is_with_all and self._setup.has_plan() and self._has_kernels is not False
 
     def doubts(self, peer: str) -> bool:
         """Whether a neighbour's report that it is far ahead is implausible."""
@@ -193,37 +208,49 @@ class Planner:
         if self._may_have_plan:
             self._notes.add(peer, note)
 
+    def on_history(self) -> None:
+        """A neighbour has sent its status in a sliced exchange."""
+        if self._may_have_plan:
+            self._driver.on_note()
+
+    def on_linked(self, peer: str) -> None:
+        """Repeat the notes that a neighbour may have missed."""
+        self.send_conditions([peer])
+        if self._may_have_plan:
+            self._driver.on_linked(peer)
+
     def forget(self, peer: str) -> None:
         """Forget the conditions of a neighbour that is gone or has restarted."""
         self._notes.forget(peer)
         state = self._local.view.state(peer)
         if state is not None and state.life is State.STARTING:
             self._notes.with_plan.discard(peer)
-            self._history.on_restarted(peer)
             self.send_conditions([peer])  # so that its first turn is in step
 
     def begin_anew(self) -> None:
-        """Forget the last decision and the reference, because this peer's round has jumped."""
+        """Forget the last decision and leave the history, because this peer's round has jumped."""
         self.decision = Decision()
         self.exchange_round = 0
         self._reference_digest = None
         self._own_conditions = None
         self._mixed_with = ()
+        if self.sliced.is_in_use:
+            self._driver.quit()
 
     def on_model_replaced(self) -> None:
         """Like `begin_anew`, with another model."""
         self.begin_anew()
-        self._is_copied = self._local.progress.position.round > 0
-        self._history.on_model_replaced(self._local.progress.position.round)
+        if self._may_have_plan:
+            self._driver.begin_anew()
 
-    async def give_state(self, peer: str, number: int) -> Blob:
-        """Return the joint state for an entrant of exchange `number`. Raises FetchFailed."""
-        own = self._own_conditions
-        if own is None or own.round != number:
-            raise FetchFailed(f"this peer does not head for exchange {number}")
-        if short(peer) not in own.partners or short(peer) in own.refused:
-            raise FetchFailed(f"you are no partner in exchange {number}")
-        return await self._states.give(own.base, number)  # `base` is the joint model's digest
+    def on_interrupted(self, *, is_over: bool = False) -> None:
+        """Leave the history if the run `is_over`, or if an error has ended a turn's exchange."""
+        if self.sliced.is_in_use and (is_over or not self.sliced.is_before_exchange):
+            self._driver.quit()
+
+    async def provide(self, peer: str, want: Want) -> Blob:
+        """Return a blob of the sliced exchange, when it exists. Raises FetchFailed."""
+        return await self._driver.transfers.provide(peer, want)
 
     # The steps of a turn.
 
@@ -231,10 +258,11 @@ class Planner:
         """Begin the turn whose first round is `number`."""
         if not self._may_have_plan:
             return
-        self.pauses.begin_turn()
+        self.waited_s = 0.0
         self._turn_began = trio.current_time()
         has_plan = self._setup.has_plan()
-        self._is_with_all = has_joint_model(self._job, len(self._local.overlay.graph.learners()))
+        owners = len(self._local.overlay.graph.learners())
+        self._is_with_all = has_joint_model(self._job, owners, self._setup.max_owners())
         # A tiny message is never compressed, but a round still waits for its sender's slow line.
         size = self._workload.whole_bytes
         is_planned = has_plan and (size >= MIN_MESSAGE_BYTES or self._job.plan.is_fixed)
@@ -244,17 +272,22 @@ class Planner:
         if is_planned and needs_links and number == 1 and not self.turn.is_planned:
             await await_first_links(self._local)
         if mixes_with_all:
-            choose_graph(self._local, self._job)
+            choose_graph(self._local, self._job, max_owners=self._setup.max_owners())
         # All links share this peer's line, so each transfer needs only a fraction of MIN_RATE.
-        shared_rate = MIN_RATE / max(1, len(self._local.overlay.links))
+        shared_rate = waiting.MIN_RATE / max(1, len(self._local.overlay.links))
         waits_for_all = has_plan and self._all_speak(PLANS_SINCE)
-        self._gathering.waits_for_all = WaitsForAll(shared_rate) if waits_for_all else None
+        self._gathering.waits_for_all = waiting.WaitsForAll(shared_rate) if waits_for_all else None
+        if is_planned and needs_links:
+            self._driver.observe()  # also tells the neighbours whom this peer has blocked
+        if (of_history := await self.sliced.begin()) is not None:
+            self.turn = of_history
+            self.exchange_round = number + of_history.span - 1
+            return
         # `Turn()` is one round without overlap. Any other turn was agreed in the last exchange, and
         # is taken even without a plan.
         turn = self.decision.next_turn
         if not is_planned and turn == Turn():
             self.turn = UNPLANNED
-            self.waited_s = 0.0
             self.begin_anew()
             return
 
@@ -263,22 +296,14 @@ class Planner:
             turn = self._turn_of_others(number) or turn
         self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
         self.exchange_round = number + self.turn.span - 1
-        # Measure the lines if a plan has to be chosen. Releases before OUTER_RULE_SINCE cannot plan
-        # with this one.
-        if (
-            not self._job.plan.is_fixed
-            and self._all_speak(OUTER_RULE_SINCE)
-            and not self._has_holders()
-        ):
-            await self.rates.probe(self._partners())
+        await self._measure_lines()
         if self._reference_digest is not None:
             self._publish_conditions(self._reference_digest)
 
-    def _has_holders(self) -> bool:
-        """Whether partners already send changes of a joint model. They have a plan then, so this
-        peer need not measure its lines, which could cost more than fetching the joint state."""
-        forms = (form_in(self._local.view.newest_form(peer)) for peer in self._partners())
-        return any(isinstance(form, ChangesOfJoint) for form in forms)
+    async def _measure_lines(self) -> None:
+        """Probe the lines without a rate, if a plan has to be chosen. A history has one already."""
+        if not self._job.plan.is_fixed and self._all_speak(SLICES_SINCE) and not self._sees_history:
+            await self.rates.probe(self._partners())
 
     def _turn_of_others(self, number: int) -> Turn | None:
         """Return the turn from round `number` towards the partners' next exchange, if known."""
@@ -292,52 +317,84 @@ class Planner:
 
     async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
         """After a turn's steps, agree with the partners on the form of the messages, and return
-        this peer's message in that form. Raises LearnerFailed, LearnerDied.
+        this peer's message in that form. In a history, its slices leave instead. Raises
+        LearnerFailed, LearnerDied.
         """
         if not self.turn.is_planned:
             return message
-        began = trio.current_time()
         self._follows_plan = done.follows_plan
         self._times.on_steps(done, self.turn.span)
+        if self.sliced.is_in_use:
+            return await self._contribute(done)
+        began = trio.current_time()
         if self._reference_digest is None:  # `begin` could not send the conditions yet
+            await self._measure_lines()  # of partners that have come during the steps
             self._copy_names = done.copy_names
-            self._publish_conditions("" if self._is_copied else done.reference_digest)
-        self._is_copied = False
-        decision = self._decide(await self._await_conditions())
+            self._publish_conditions(done.reference_digest)
+        states = self._states_in(await self._await_conditions())
         self.waited_s = trio.current_time() - began
+        decision = self._decide(states)
 
+        me = self._local.overlay.my_id
+        if self._can_join and self._sees_history and await self._load_kernels():
+            return await self._contribute(done)
+        if self._can_join and not decision.sits_out:
+            head = first_head(self._terms, _by_short_id(states), me=short(me), turn=self.turn)
+            if head is not None and await self._load_kernels():
+                return await self._contribute(done, head)
         if decision.needs_kernels(is_with_all=self._is_with_all) and not await self._load_kernels():
             decision = decision.as_plain_gossip()  # this peer sends a whole message
-        me = self._local.overlay.my_id
-        agreement = decision.agreement
-        if agreement and me in agreement.entrants and not await self._enter(agreement):
-            decision = decision.sitting_out()  # this peer exchanges nothing
-        if agreement and decision.sits_out:  # stay in step with the holders
-            await self._gathering.await_announcements(agreement.holders, self.exchange_round)
 
         is_last = self.exchange_round == self._last_round
         command = Encode(self.exchange_round, decision.form, decision.bits, is_last, sender=me)
         encoded, message = await self._setup.learner.call(command, Encoded)
         self.decision = replace(decision, form=encoded.form)  # the form that was really encoded
         self._encode_s = encoded.seconds
-        self._reference_digest = None  # the mixing will change the joint model
+        self._reference_digest = None  # the mixing will change the model
         return message
 
-    async def _enter(self, agreement: Agreement) -> bool:
-        """Fetch the joint state, from the quickest holder first. Returns whether it has arrived."""
-        began = trio.current_time()
-        rates = self.rates.of(agreement.holders)
-        holders = sorted(agreement.holders, key=lambda peer: (-rates.get(peer, 0.0), peer))
-        # The fraction of its own model that this peer keeps; 0 unless the network was split.
-        share = self._history.own_share(holders, round=self._local.progress.position.round)
-        command = TakeJointState(agreement.digest, share)
-        try:
-            return await self._states.take(command, holders, self.exchange_round)
-        except trio.TooSlowError:
-            self._gathering.mark_slow(holders, self.exchange_round)
-            return False
-        finally:
-            self.waited_s += trio.current_time() - began
+    async def _contribute(self, done: LocalDone, head: Head | None = None) -> Buffer:
+        """Begin a sliced exchange, with the first `head` of a new history if that is given."""
+        self._own_conditions = None
+        self._driver.unlinked = tuple(map(short, self._overdue_links()))
+        self._troubles.compare(self.sliced.comparisons())
+        times = self._times.within(self._times.witness(trio.current_time() - self._turn_began))
+        report = Report(
+            times.steps_s,
+            times.work_s,
+            times.whole_work_s,
+            done.damping,
+            follows_plan=done.follows_plan,
+            wants_whole=self._wants_whole(),
+            lacks_link=bool(self._driver.unlinked),
+        )
+        await self.sliced.contribute(report, done, first_head=head)
+        return NO_MESSAGE
+
+    def _wants_whole(self) -> bool:
+        """Whether a member that trains cannot take part in this peer's history."""
+        overlay = self._local.overlay
+        if not self._can_join or self._has_blocked_partner():
+            return True
+        return any(
+            overlay.version_of(peer) < SLICES_SINCE
+            or self._driver.has_gone_on(peer)
+            or (peer in self._notes.newest and self._notes.newest[peer].lacks_kernels)
+            for peer in self._training_within(math.inf)
+        )
+
+    def _has_blocked_partner(self) -> bool:
+        """Whether a neighbour has blocked one of this peer's partners. A joint model would give it
+        that partner's changes."""
+        blocked = self._driver.blocked_by_others()
+        return bool(blocked) and not blocked.isdisjoint(map(short, self._training_within(math.inf)))
+
+    async def gather(self, trained: Trained) -> Gathered:
+        """Complete a sliced exchange. Raises LearnerFailed, LearnerDied."""
+        gathered = await self.sliced.gather(trained)
+        self._troubles.compare(self.sliced.comparisons())
+        self._troubles.add(unlinked=self.sliced.unlinked_pairs())
+        return replace(gathered, waited_s=gathered.waited_s + self.waited_s)
 
     async def _load_kernels(self) -> bool:
         """Return whether the learner can compress. If not, the next conditions say so."""
@@ -351,29 +408,29 @@ class Planner:
                 self._has_kernels = True
         return self._has_kernels
 
-    def on_mixed(self, mixed: Mixed, trained: Trained, received: Mapping[str, Received]) -> None:
-        """Keep what the next conditions say about this exchange."""
+    def on_mixed(self, trained: Trained, averaged: Averaged) -> None:
+        """Keep what the next turn needs of this exchange."""
         if not self.turn.is_planned:
             return
-        assert trained.message is not None
-        is_compressed = isinstance(self.decision.form, Compressed)
-        self._times.on_work(self._encode_s + mixed.seconds, is_compressed=is_compressed)
-        smallest_bytes = min((len(message.vectors) for message in received.values()), default=0)
-        self._times.on_turn(
-            trio.current_time() - self._turn_began,
-            min(smallest_bytes, len(trained.message.message)),
-        )
-        self._mixed_with = tuple(received)
-        self._history.after_exchange(
-            self.decision.agreement,
-            round=trained.round,
-            trained_rounds=0 if trained.is_idle else self.turn.span,
-            in_reach=self._training_within(math.inf),
-            mixed=received,
-        )
-        self._notes.end_turn(trained.round)
-        self._reference_digest = mixed.reference_digest
+        gathered = averaged.gathered
+        mixed = averaged.mixed
+        self._notes.end_turn(mixed.round)
         self._copy_names = mixed.copy_names
+        self._reference_digest = mixed.reference_digest
+        self._mixed_with = (*gathered.received, *gathered.summed)
+        if gathered.entry is not None:
+            head = self.sliced.on_mixed(gathered.entry.entry, mixed, has_steps=not trained.is_idle)
+            self.decision = Decision(next_turn=head.turn)  # in case the history has ended
+            return
+        trained_rounds = 0 if trained.is_idle else self.turn.span
+        partners = tuple(map(short, gathered.received))
+        self._driver.handle(MixedOutside(partners, mixed.round, trained_rounds))
+        if not trained.message:  # it has left its history in this turn
+            self.decision = Decision()
+            return
+        is_compressed = isinstance(self.decision.form, ChangesOfCopy)
+        self._times.on_work(self._encode_s + mixed.seconds, is_compressed=is_compressed)
+        self._times.on_turn(trio.current_time() - self._turn_began, self.smallest_bytes)
 
     # The partners and their conditions.
 
@@ -384,8 +441,8 @@ class Planner:
 
     def _partners(self) -> list[str]:
         """List the members whose rounds are near enough to plan with."""
-        # A member that lacks the joint model may be one turn behind, and this peer's view of its
-        # round may be another turn old. So the limit is wider with a joint model.
+        # A member that is out of step may be one turn behind, and this peer's view of its round may
+        # be another turn old. So the limit is wider where turns can have a span.
         return self._training_within(2 * self.lead + 1 if self._is_with_all else self.lead)
 
     def _training_within(self, lead: float) -> list[str]:
@@ -412,8 +469,6 @@ class Planner:
         witness = self._times.witness(trio.current_time() - self._turn_began)
         times = self._times.within(witness)
         rates = self.rates.of(partners)
-        # The members that may not fetch the joint state in this exchange.
-        refused = self._history.refused(is_last=self.exchange_round == self._last_round)
         self._own_conditions = Conditions(
             run=self._setup.run,
             round=self.exchange_round,
@@ -430,10 +485,10 @@ class Planner:
             whole_work_s=times.whole_work_s,
             lacks_kernels=self._has_kernels is False,
             partners=tuple(map(short, partners)),
-            refused=tuple(map(short, sorted(refused | self._notes.impossible))),
             unlinked=tuple(map(short, self._overdue_links())),
             max_s=witness.max_s,
             min_rate=witness.min_rate,
+            wants_whole=self._has_blocked_partner(),
         )
         self._informed.clear()
         self.send_conditions(self._local.overlay.links)
@@ -446,7 +501,7 @@ class Planner:
         learners = {*local.overlay.graph.learners(), *self._partners()}  # the graph may be stale
         for peer in peers:
             may_train = peer in learners and not local.ignores(peer)
-            if may_train and local.overlay.version_of(peer) >= OUTER_RULE_SINCE:
+            if may_train and local.overlay.version_of(peer) >= SLICES_SINCE:
                 local.send(peer, self._own_conditions)
                 self._informed.add(peer)
             else:
@@ -455,12 +510,13 @@ class Planner:
 
     async def _await_conditions(self) -> dict[str, Conditions]:
         """Wait for the partners' conditions, and return those to plan with. If a partner works
-        without a plan, return only those of partners that are ahead."""
+        without a plan or has a history, return only those of partners that are ahead."""
         local = self._local
         notes = self._notes
         began = trio.current_time()
         try:
             while True:
+                self._driver.refresh()
                 partners = self._partners()
                 # A member that has become a partner during this turn may wait for this peer's note.
                 # The note ends that wait, but does not name the member, who enters a turn later.
@@ -476,7 +532,7 @@ class Planner:
                     local.view.has_announced(peer) and peer not in notes.with_plan
                     for peer in partners
                 )
-                if is_unplanned or not self._all_speak(OUTER_RULE_SINCE):
+                if is_unplanned or not self._all_speak(SLICES_SINCE) or self._sees_history:
                     return notes_ahead
                 awaited = [
                     peer
@@ -484,15 +540,13 @@ class Planner:
                     if self._gathering.may_announce(peer, self.exchange_round, began)
                 ]
                 local.progress.waits.wait_for(awaited, trio.current_time())  # only for the status
-                # Wait for partners that still train, and then for paused ones. `pauses.wait`
-                # returns False if there is none.
-                if awaited:
-                    with trio.move_on_after(CHECK_S):
-                        await local.changed()
-                elif not await self.pauses.wait(
-                    partial(self._without_note, self._last_joint_partners)
-                ):
-                    return notes_ahead | self._notes_to_plan_with(partners)
+                if not awaited:
+                    of_exchange = notes.of_exchange(self.exchange_round)
+                    return notes_ahead | {
+                        peer: of_exchange[peer] for peer in partners if peer in of_exchange
+                    }
+                with trio.move_on_after(CHECK_S):
+                    await local.changed()
         finally:
             local.progress.waits.wait_for((), trio.current_time())  # clears the status
 
@@ -502,18 +556,8 @@ class Planner:
         possible = [peer for peer in peers if peer not in notes.impossible]
         return [peer for peer in possible if notes.exchange_of(peer) < self.exchange_round]
 
-    def _notes_to_plan_with(self, partners: Collection[str]) -> dict[str, Conditions]:
-        """Return the notes for this exchange, from `partners` and from the last exchange's members.
-
-        All members must plan from the same notes, although they decide at different moments. So a
-        member's note counts even if that member has stopped during this turn.
-        """
-        members = {*partners, *self._last_joint_partners}
-        notes = self._notes.of_exchange(self.exchange_round)
-        return {peer: note for peer, note in notes.items() if peer in members}
-
-    def _decide(self, notes: dict[str, Conditions]) -> Decision:
-        """Decide on this exchange and the next turn, and update the warning about troubles."""
+    def _states_in(self, notes: dict[str, Conditions]) -> dict[str, MemberState]:
+        """Convert the partners' notes and this peer's own, and update the warnings."""
         assert self._own_conditions is not None
         local = self._local
         me = local.overlay.my_id
@@ -522,21 +566,34 @@ class Planner:
             member for member, note in notes.items() if note.lacks_kernels
         )
         members = {*notes, *local.overlay.links}
-        decision = decide(
+        states = {member: state_in(note, members) for member, note in notes.items()}
+        self._troubles.add(
+            unlinked=unlinked_pairs(notes, me=me, overdue=self._overdue_links()),
+            wrong_rounds=self._notes.impossible,
+            wrong_times=disbelieved(states),
+        )
+        return states
+
+    def _decide(self, states: Mapping[str, MemberState]) -> Decision:
+        """Decide on this exchange and the next turn, unless that exchange is sliced."""
+        return decide(
             self._job,
             self._workload,
-            {member: state_in(note, members) for member, note in notes.items()},
-            me=me,
+            states,
+            me=self._local.overlay.my_id,
             is_with_all=self._is_with_all,
             rounds_left=max(0, self._last_round - self.exchange_round),
             last=self.decision,
         )
-        pairs = unlinked_pairs(notes, me=me, overdue=self._overdue_links())
-        self._troubles.add(
-            decision,
-            training=self._notes.take_recent_senders(),
-            wrong_rounds=self._notes.impossible,
-            unlinked=pairs,
+
+
+def _by_short_id(states: Mapping[str, MemberState]) -> dict[str, MemberState]:
+    """Name the members as the sliced exchange does."""
+    return {
+        short(member): replace(
+            state,
+            rates={short(sender): rate for sender, rate in state.rates.items()},
+            partners=frozenset(map(short, state.partners)),
         )
-        local.progress.time_use.trouble = str(self.warning)
-        return decision
+        for member, state in states.items()
+    }

@@ -23,7 +23,8 @@ Rules kept here:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import ClassVar
 
@@ -34,11 +35,12 @@ from daemon.job.exchange.edges import ANSWER, ASK
 from daemon.job.exchange.gathering import Gathering
 from daemon.job.exchange.idle_peers import is_complete, keep_pace
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Inbox, check_fit
-from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
-from daemon.job.exchange.line_rates import PROBE, STATE
+from daemon.job.exchange.interface import Averaged, Setup, Trained
+from daemon.job.exchange.line_rates import PROBE
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.outbox import Outbox, Receivers
 from daemon.job.exchange.planner import Planner
+from daemon.job.exchange.sliced.transfers import is_sliced
 from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.exchange.slow_exchanges import SlowExchanges
 from daemon.job.exchange.whole_messages import WholeMessages
@@ -52,6 +54,7 @@ from daemon.job.state.messages import (
     Conditions,
     Fetched,
     Have,
+    InHistory,
     MergeStep,
     Note,
     Passed,
@@ -60,7 +63,7 @@ from daemon.job.state.messages import (
 from daemon.job.state.topics import MERGE
 from learner.job import damping
 from learner.job.algorithms import SCAFFOLD
-from learner.job.forms import Compressed, JointForm, MixingRow, form_in, text_of
+from learner.job.forms import ChangesOfCopy, MixingRow, form_in, text_of
 from learner.job.lags import Lags
 from learner.job.sizes import weighs_records
 from learner.protocol.channel import Buffer
@@ -187,13 +190,15 @@ class RoundExchange:
                 self._on_receipt(peer, note.round)
             case Conditions():
                 self.planner.on_conditions(peer, note)
+            case InHistory():
+                self.planner.on_history()
             case Have():
                 self._edges.on_have(peer, note)
 
     def on_linked(self, peer: str) -> None:
         """Repeat over a new link the notes that the neighbour may have missed."""
         # The conditions come first, or the neighbour would conclude that this peer has no plan.
-        self.planner.send_conditions([peer])
+        self.planner.on_linked(peer)
         for note in self._last_notes[peer].values():
             self._local.send(peer, note)
         if self._announced is not None and peer not in self._announced_to:
@@ -225,8 +230,8 @@ class RoundExchange:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
         if want.stream.startswith(PROBE):  # data with which the neighbour measures its line
             return self.planner.rates.provide(want.stream)
-        if want.stream == STATE:  # the joint model, for an entrant
-            return await self.planner.give_state(peer, want.version)
+        if is_sliced(want.stream):
+            return await self.planner.provide(peer, want)
         if want.stream in (ASK, ANSWER):  # a background exchange
             self._check_partner(peer, self._local.overlay.graph.learners())
             return await self._background.provide(peer, want.stream)
@@ -243,7 +248,8 @@ class RoundExchange:
     # The steps of a round.
 
     async def take_up_model(self) -> None:
-        """No-op: a model's origin matters only if all peers share one model."""
+        """An exchange that the loss of a script has interrupted is not taken up again."""
+        self.planner.on_interrupted()
 
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
@@ -259,10 +265,11 @@ class RoundExchange:
                 self.on_lost(peer)
         # Delete the messages of rounds that were skipped.
         self._local.bytes_received += self._inbox.finish(number - 1)
-        for peer in self._local.overlay.links:
-            if (note := view.announced(peer, number)) is not None:
-                self._pull(peer, note)
-        self._ask(number)  # requests the other messages ahead
+        if not self.planner.catches_up:  # in a history, no whole message will be mixed
+            for peer in self._local.overlay.links:
+                if (note := view.announced(peer, number)) is not None:
+                    self._pull(peer, note)
+            self._ask(number)  # requests the other messages ahead
         # This round's message will displace that of round `oldest` in the outbox, so free that
         # memory now if no receiver needs it.
         oldest = number - self.lead - 1
@@ -288,8 +295,37 @@ class RoundExchange:
         self._slow.postpone(rounds)
         self.planner.begin_anew()
 
-    async def average(self, trained: Trained, mix: Mixer) -> Averaged:
-        """Exchange the round's messages, and let the learner average them (`mix`)."""
+    @asynccontextmanager
+    async def gathering(self, trained: Trained) -> AsyncIterator[Gathered]:
+        """Exchange the round's messages, or its slices."""
+        if self.planner.sliced.is_in_use:
+            self._withdraw_messages()
+            yield self._with_slow(await self.planner.gather(trained))
+        else:
+            yield await self._gather(trained)
+
+    def on_mixed(self, trained: Trained, averaged: Averaged) -> None:
+        """Keep what the next round needs of this one."""
+        gathered = averaged.gathered
+        self._messages.on_mixed(
+            gathered.received, averaged.mixed.rejected, self._local.overlay.links
+        )
+        for peer in gathered.summed:
+            if peer not in self._slow:  # its next try, if there was one, has succeeded
+                self._slow.forget(peer)
+        self.planner.on_mixed(trained, averaged)
+        if gathered.counts:  # a round that is repeated keeps the received messages
+            self._local.bytes_received += self._inbox.finish(averaged.mixed.round)
+
+    def _with_slow(self, gathered: Gathered) -> Gathered:
+        """Add the neighbours that a sliced exchange has left out for their slow connections."""
+        left_out = self._local.overlay.links.keys() - gathered.summed
+        slow = tuple(sorted(filter(self._gathering.is_slow, left_out)))
+        partners = tuple(sorted({*gathered.partners, *slow}))
+        missing = len(partners) - len(gathered.summed) - len(slow)
+        return replace(gathered, partners=partners, missing=missing, slow=slow)
+
+    async def _gather(self, trained: Trained) -> Gathered:
         number = trained.round
         planner = self.planner
         assert trained.message is not None
@@ -298,7 +334,7 @@ class RoundExchange:
         self._background.is_idle = trained.is_idle
         self._damping = trained.damping
         if trained.is_cut_off:
-            gathered = Gathered()
+            gathered = Gathered(counts=False)
         else:
             self._messages.put(number, trained.message)
             if self._lags.own(number):  # an idle peer must not run ahead of its neighbours
@@ -313,26 +349,20 @@ class RoundExchange:
             damping=damping.agreed([self._damping, *dampings]),
             copies=self._messages.held,
             exchanged=self._exchanged,
-            waited_s=max(0.0, gathered.waited_s + planner.waited_s - planner.pauses.waited_s),
-            idle_s=planner.pauses.waited_s,
+            waited_s=gathered.waited_s + planner.waited_s,
             sits_out=planner.decision.sits_out,
             plan=planner.metrics(),
         )
         if trained.is_cut_off:
             self._withdraw_messages()  # no neighbour gets the message of this round
-        for peer, message in gathered.received.items():
-            if planner.turn.is_planned and (transfer := self._inbox.transfer(peer)) is not None:
-                planner.rates.add(
-                    peer, len(message.vectors), transfer.duration_s(trio.current_time())
-                )
-        averaged = await mix(gathered, counts=not trained.is_cut_off)
-        self._messages.on_mixed(
-            gathered.received, averaged.mixed.rejected, self._local.overlay.links
-        )
-        planner.on_mixed(averaged.mixed, trained, gathered.received)
-        if averaged.counts:  # a round that is repeated keeps the received messages
-            self._local.bytes_received += self._inbox.finish(number)
-        return averaged
+        if planner.turn.is_planned:
+            for peer, message in gathered.received.items():
+                if (transfer := self._inbox.transfer(peer)) is not None:
+                    seconds = transfer.duration_s(trio.current_time())
+                    planner.rates.add(peer, len(message.vectors), seconds)
+            sizes = [len(message.vectors) for message in gathered.received.values()]
+            planner.smallest_bytes = min(len(trained.message.message), *sizes) if sizes else 0
+        return gathered
 
     async def add_completed(self) -> tuple[str, ...]:
         """Add the completed background exchanges to the model, and return their peers."""
@@ -341,6 +371,7 @@ class RoundExchange:
     async def finish_run(self) -> bool:
         """Wait for the open background exchanges. Returns whether any was added to the model."""
         self._inbox.close()
+        self.planner.on_interrupted(is_over=True)
         completed = self._local.progress.position.round
         if completed < self._job.training.rounds:  # neighbours may have begun another round
             for peer in self._local.overlay.links:
@@ -393,8 +424,7 @@ class RoundExchange:
             [peer for peer in receivers if not self._gathering.is_slow(peer)]
         )
         await self._background.begin(partners)  # opens exchanges with the slow partners
-        pauses = self.planner.pauses if self.planner.joint_partners else None
-        received = await self._gathering.gather(number, partners, local_s, pauses)
+        received = await self._gathering.gather(number, partners, local_s)
         self._send_receipts(number, received)
         # If this peer's line is slow, `keep_pace` may prolong the round, so that the run does not
         # end before any background exchange is complete.
@@ -439,7 +469,7 @@ class RoundExchange:
 
     def _newest(self, peer: str) -> Blob | None:
         """Return this peer's last message for a background exchange; None if it is compressed."""
-        is_compressed = isinstance(self.planner.decision.form, Compressed)
+        is_compressed = isinstance(self.planner.decision.form, ChangesOfCopy)
         return None if is_compressed else self._messages.newest(peer)
 
     def _check_offer(self, stream: str, offer: Offer) -> None:
@@ -468,9 +498,7 @@ class RoundExchange:
         notes = {peer: local.view.announced(peer, number) for peer in row.weights}
         return self._lags.weigh(
             number,
-            self.planner.decision.row(
-                self._job, row, me=local.overlay.my_id, records_of=local.sizes.of
-            ),
+            self.planner.decision.row(self._job, row),
             {peer: note.lag if note else 0 for peer, note in notes.items()},
             message=message,
             period=local.overlay.graph.topology.period,
@@ -501,21 +529,13 @@ class RoundExchange:
             for peer, notes in self._last_notes.items()
             if isinstance(note := notes.get(Announce), Announce) and note.pair == NOTHING
         ]
-        senders = view.partners(own_state, row.keys() & linked, lead=self.lead, left_out=left_out)
-        decision = self.planner.decision
-        if decision.partners is None:
-            return (
-                row,
-                senders,
-                view.partners(own_state, receivers & linked, lead=self.lead, left_out=left_out),
-            )
-        # The plan has chosen the partners, in place of the graph. Members on slow lines took no
-        # part in that decision. They are added, so that they can exchange in the background.
-        slow = (
-            filter(self._gathering.is_slow, senders) if isinstance(decision.form, JointForm) else ()
+        if self.planner.decision.sits_out:
+            return {}, (), ()
+        return (
+            row,
+            view.partners(own_state, row.keys() & linked, lead=self.lead, left_out=left_out),
+            view.partners(own_state, receivers & linked, lead=self.lead, left_out=left_out),
         )
-        partners = tuple(sorted({*decision.partners, *slow} & linked))
-        return dict.fromkeys(partners), partners, partners
 
     def _announce(self, number: int, receivers: tuple[str, ...], around: float) -> None:
         """Announce round `number` to all neighbours.
@@ -575,11 +595,7 @@ class RoundExchange:
         overlay = self._local.overlay
         view = self._local.view
         messages = self._messages
-        # Ask the plan's partners, or else the graph's. `graph.mixing` counts rounds from 0.
-        candidates = self.planner.decision.partners or overlay.graph.mixing(
-            overlay.my_id, number - 1
-        )
-        for peer in candidates:
+        for peer in overlay.graph.mixing(overlay.my_id, number - 1):  # it counts rounds from 0
             stream = (
                 messages.stream_after(peer, number - 1) if peer in mixing else messages.stream(peer)
             )
@@ -604,6 +620,6 @@ class RoundExchange:
             return True
         # If a message may be compressed, `_check_offer` cannot check the size of a whole one.
         message = self._inbox.got(peer, number) if self.planner.may_compress else None
-        if message is None or isinstance(form, Compressed):
+        if message is None or isinstance(form, ChangesOfCopy):
             return False
         return len(message.vectors) != self._configured.message_bytes

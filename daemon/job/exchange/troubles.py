@@ -1,26 +1,27 @@
-"""Names the members that keep disturbing the exchanges of a plan, with the reason."""
+"""Names the members that keep disturbing the exchanges of a plan, with the reason.
+
+A member is named for its arithmetic only on evidence: it has got another joint model from the same
+results. Missed exchanges are no evidence, because a healthy member misses them too.
+"""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Collection
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
 
 from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
 from gossipd.messages import NO_MESSAGE, Message
-from learner.job.forms import WholeForJoint
-from learner.job.group_plan import Decision
 
-# A trouble is named when it has lasted this many exchanges. A healthy member that was away needs up
-# to three to become a holder again.
-LASTING = 5
-RESTART = "its owner should restart gossipd, and check that machine's memory and line"
+LASTING = 5  # a wrong note is named when it has come in this many successive exchanges
+# Two processors may round the momentum's factor differently, about once in 10,000 exchanges.
+MIN_DIFFERENCES = 2
+RESTART = "its owner should restart gossipd, and check that machine's memory"
 WRONG_ROUND = "{} names rounds that it cannot be in, so exchanges do not wait for it"
 WRONG_TIMES = "{} reports a slowness that no partner has seen, so the plan ignores its times"
-DIFFERS = "{} keeps losing the joint model on which the others agree, so it is left out for now"
-MISSES = "{} trains, but keeps missing the exchanges of the others"
-TIE = "the joint models of {} keep differing, with no majority, so whole models are sent"
-TIE_REMEDY = "one of these machines or lines is faulty; their owners should restart gossipd"
-NO_LINK = "{} have no link to each other, so they do not mix, and a plan cannot compress"
+DIFFERS = "{} keeps computing another joint model than the others, from the same results"
+TIE = "{} keep computing different joint models from the same results"
+TIE_REMEDY = "one of these machines is faulty; their owners should restart gossipd"
+NO_LINK = "{} have no link to each other, which slows the exchanges down"
 LINK_REMEDY = "open the port of one of them, or add a relay: gossipd manual relays"
 
 
@@ -30,65 +31,58 @@ class Troubles:
     def __init__(self, local: LocalPeer) -> None:
         self._local = local
         self._lasted = Counter[Message]()
-        # Two counts for each member, since it was last a holder: the exchanges in which its model
-        # differed from the joint one, and the other exchanges that it missed although it trained.
-        self._differed = Counter[str]()
-        self._missed = Counter[str]()
+        # By neighbour: this peer's heads in place of which it has got others, since they agreed.
+        self._differences: defaultdict[str, set[str]] = defaultdict(set)
+        self._has_agreed = False  # whether any neighbour has, in the last comparison
         self.warning = NO_MESSAGE
+
+    def compare(self, comparisons: Mapping[tuple[str, str], bool]) -> None:
+        """Take whether neighbours have got the same heads as this peer, by neighbour and head."""
+        for (peer, head), is_same in comparisons.items():
+            if is_same:
+                self._differences.pop(peer, None)
+            else:
+                self._differences[peer].add(head)
+        if comparisons:
+            self._has_agreed = any(comparisons.values())
 
     def add(
         self,
-        decision: Decision,
         *,
-        training: Collection[str],
-        wrong_rounds: Collection[str],
         unlinked: Collection[tuple[str, str]],
+        wrong_rounds: Collection[str] = (),
+        wrong_times: Collection[str] = (),
     ) -> None:
-        """Update `warning` with one exchange. The members `training` have begun a turn since the
-        last one. The links of the pairs `unlinked` are overdue, so these are named at once."""
+        """Update `warning` with one exchange. The links of the pairs `unlinked` are overdue, so
+        these are named at once."""
         local = self._local
         troubles = [self._about(peer, WRONG_ROUND) for peer in sorted(wrong_rounds)]
-        troubles += [self._about(peer, WRONG_TIMES) for peer in decision.disbelieved]
-        if decision.form == WholeForJoint() and decision.partners:
-            names = local.names_of([local.overlay.my_id, *decision.partners])
-            troubles.append(Message(TIE.format(names), TIE_REMEDY))
+        troubles += [self._about(peer, WRONG_TIMES) for peer in wrong_times]
         self._lasted = Counter({trouble: self._lasted[trouble] + 1 for trouble in troubles})
 
         lasting = [trouble for trouble, count in self._lasted.items() if count >= LASTING]
         for pair in unlinked:
             names = " and ".join(sorted(map(local.name_of, pair)))
             lasting.append(Message(NO_LINK.format(names), LINK_REMEDY))
-        self._count_outsiders(decision, {*training} - {*wrong_rounds})
-        for member in sorted(self._differed | self._missed):
-            if self._differed[member] >= LASTING:
-                lasting.append(self._about(member, DIFFERS))
-            elif self._missed[member] >= LASTING:
-                lasting.append(self._about(member, MISSES))
-        lasting = lasting[:MAX_NAMED]
+        lasting = [*self._faulty(), *lasting][:MAX_NAMED]
         remedies = dict.fromkeys(remedy for trouble in lasting for remedy in trouble.remedies)
         self.warning = Message("; ".join(trouble.text for trouble in lasting), *remedies)
+        local.progress.time_use.trouble = str(self.warning)
 
-    def _count_outsiders(self, decision: Decision, training: set[str]) -> None:
-        """Update `_differed` and `_missed`.
-
-        These counts need not be successive. A member without the joint model may drift out of step,
-        so that its note is missing in some exchanges, and its counts must survive those.
-        """
-        agreement = decision.agreement
-        if agreement is not None:
-            differing = agreement.entrants | agreement.refused
-            self._differed.update(differing)
-            self._missed.update(training - differing)
-        elif not decision.sits_out:
-            self._differed.clear()
-            self._missed.clear()
-        for member in self._differed | self._missed:
-            is_holder = agreement is not None and member in agreement.holders
-            if is_holder or not self._local.overlay.members.is_live(member):
-                del self._differed[member]
-                del self._missed[member]
-            elif (state := self._local.view.state(member)) and not state.life.takes_part:
-                del self._missed[member]  # it no longer trains
+    def _faulty(self) -> list[Message]:
+        """Of two peers that differ, the faulty one is that with which no third one agrees."""
+        local = self._local
+        me = local.overlay.my_id
+        differing = sorted(
+            peer
+            for peer, heads in self._differences.items()
+            if len(heads) >= MIN_DIFFERENCES and local.overlay.members.is_live(peer)
+        )
+        if self._has_agreed or not differing:
+            return [self._about(peer, DIFFERS) for peer in differing]
+        if len(differing) > 1:
+            return [self._about(me, DIFFERS)]
+        return [Message(TIE.format(local.names_of([me, *differing])), TIE_REMEDY)]
 
     def _about(self, member: str, text: str) -> Message:
         return Message(text.format(self._local.name_of(member)), RESTART)

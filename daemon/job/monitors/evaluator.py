@@ -54,6 +54,7 @@ class Evaluator:
         self._before: Evaluated | None = None
         self._after: Evaluated | None = None
         self._exchange_began_at = trio.current_time()
+        self._judged_download_s = 0.0
         self._next_judged = 0  # selects the neighbour that is judged next
         self._next_judging_at = -math.inf  # the earliest time at which a neighbour is judged again
         local.influence.clear()  # it has the last `Judged` of each neighbour, by peer id
@@ -101,6 +102,10 @@ class Evaluator:
         self._next_judged += 1
         return sorted(senders)[self._next_judged % len(senders)]
 
+    def on_judged_download(self, seconds: float) -> None:
+        """Count the time for which the round has waited for the judged partner's changes."""
+        self._judged_download_s = seconds
+
     async def after_mixing(self) -> None:
         """Evaluate the mixed model. If a neighbour is judged, compare the result with a model that
         was mixed without that neighbour.
@@ -112,7 +117,8 @@ class Evaluator:
         if self._is_judging:
             judged, _ = await self._learner.call(Judge(), Judged)
             comparisons_s += judged.seconds
-            self._next_judging_at = trio.current_time() + judged.seconds / MAX_TIME_FRACTION
+            judging_s = judged.seconds + self._judged_download_s
+            self._next_judging_at = trio.current_time() + judging_s / MAX_TIME_FRACTION
             if judged.peer:
                 self._local.influence[judged.peer] = judged
         now = trio.current_time()

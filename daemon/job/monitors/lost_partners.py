@@ -39,6 +39,7 @@ class LostPartners:
             peer: self._missed.get(peer, 0) + 1
             for peer in absent
             if (peer in self._missed or self._trains(peer))
+            and not (result.plan and peer in (result.weights or ()))  # idle in a sliced exchange
             and not self._is_idle(peer, result.round)
         }
         local.progress.health.lost_partners = frozenset(

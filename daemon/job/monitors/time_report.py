@@ -17,7 +17,7 @@ from gossipd.quantities import data_size, factor_in_words, plan_in_words
 from learner.job.combinations import allows_clock
 from learner.job.planning import GOOD_SHARE, MIN_MESSAGE_BYTES
 from learner.job.plans import why_no_plan
-from learner.job.sections.plan import OUTER_RULE_SINCE
+from learner.job.sections.plan import SLICES_SINCE
 from learner.job.secure_sums import SUM_PLANS_SINCE
 from learner.job.settings import Job
 
@@ -185,7 +185,7 @@ class TimeReport:
                 f"compression needs numba, which cannot be loaded at {names} (see learner.log"
                 " there); run pip install --upgrade numba, and restart gossipd"
             )
-        since, what = OUTER_RULE_SINCE, "compression needs"
+        since, what = SLICES_SINCE, "compression needs"
         if self._job.privacy.secure_aggregation:
             since, what = SUM_PLANS_SINCE, "longer turns need"
         overlay = self._local.overlay

@@ -40,17 +40,19 @@ class Twins(Meter):
         if trained.is_idle:
             return
         own = trained.message
-        self._rounds = {
-            peer: self._rounds.get(peer, 0) + 1
+        equal = [
+            peer
             for peer, received in gathered.received.items()
             if not newest_lag(self._local, peer)  # an idle peer may return this peer's message
-            and _are_equal(own.message if own else gathered.row.earlier[peer], received.vectors)
-        }
+            and are_equal(own.message if own else gathered.row.earlier[peer], received.vectors)
+        ]
+        self._rounds = {peer: self._rounds.get(peer, 0) + 1 for peer in (*equal, *gathered.twins)}
         if twins := [peer for peer, rounds in self._rounds.items() if rounds == ROUNDS]:
             await self._warn("twins", TWINS.format(self._local.name_of(twins[0])))
 
 
-def _are_equal(own_message: Payload, peer_message: Payload) -> bool:
+def are_equal(own_message: Payload, peer_message: Payload) -> bool:
+    """Whether two messages have the same bytes."""
     own_bytes = memoryview(own_message).cast("B")
     peer_bytes = memoryview(peer_message).cast("B")
     begin_alike = own_bytes[:FIRST_BYTES] == peer_bytes[:FIRST_BYTES]

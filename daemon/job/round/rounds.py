@@ -4,8 +4,7 @@
 1. The learner trains on the command `RunLocal`, and replies with `LocalDone` and its message. In an
    async job, it makes the message only after the mixing.
 2. The exchange (`daemon.job.exchange.interface`) gets the message in a `Trained`. It collects the
-   partners' messages and their mixing weights in a `Gathered`, and passes that to this module's
-   callback `mix`.
+   partners' messages and their mixing weights in a `Gathered`.
 3. The learner averages the messages on the command `Mix`, and replies with `Mixed`.
 4. `Averaged` holds the `Gathered` and the `Mixed`, whose metrics go into the `RoundResult`.
 
@@ -13,6 +12,8 @@
 model, and lets the *meters* take further measurements of it, such as of its privacy leak. With
 `training.delay`, it then *runs ahead*: it takes the first steps of the next round. The mixing waits
 for all side work.
+
+A peer that has missed an exchange of a joint model mixes it later, in a round without steps.
 
 If the exchange is all or nothing, a round that does not count is discarded: its training is undone,
 and it has no result.
@@ -47,6 +48,9 @@ from daemon.job.state.trust import NOT_FINITE, Trust
 from learner.job.settings import Job, Robust
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import LocalDone, Mix, Mixed, RunLocal
+from learner.protocol.shared_memory import Payload
+from learner.slices.commands import mix_command
+from overlay.identity.ids import short
 
 
 class Rounds:
@@ -105,12 +109,20 @@ class Rounds:
         bytes_before = self._bytes_before_discarded or (local.bytes_sent, local.bytes_received)
 
         have_peers_changed = await self._exchange.before_training(number)
-        number += self._exchange.planner.turn.span - 1  # from here on, the turn's last round
+        planner = self._exchange.planner
+        number += planner.turn.span - 1  # from here on, the turn's last round
         rests = await self._ledger.rests(number, has_ended=bool(self._work.ended))
-        done, message = await self._train(number, rests=rests, restart=have_peers_changed)
+        if planner.is_replaying:
+            done = LocalDone(number, loss=None, steps=0, seconds=0.0, can_evaluate=False)
+            message = None
+            rests = True
+        else:
+            done, message = await self._train(number, rests=rests, restart=have_peers_changed)
+        # A cut-off peer repeats the same round number. Add the repeats, so that evaluations still
+        # become due.
+        self._evaluator.begin(number + self._counter.repeats, done, span=planner.turn.span)
 
-        # `joint_partners` are the linked members with which a plan makes the next joint model.
-        partners = self._counter.partners() or self._exchange.planner.joint_partners
+        partners = planner.joint_partners or self._counter.partners()
         is_cut_off = not self._counter.counts(partners)
         trained = Trained(
             round=number,
@@ -120,16 +132,18 @@ class Rounds:
             is_run_over=is_run_over,
             is_idle=not done.steps,
             damping=done.damping,
+            judged=self._evaluator.whom_to_judge(planner.joint_partners),
         )
         averaged = await self._average(trained, rests=rests)
         del message, trained  # frees the message's memory before the evaluation
+        number = averaged.mixed.round  # after a download, that of the other history
         for meter in self._meters:
             await meter.after_mixing(number)
-        if self._exchange.is_all_or_nothing and not averaged.counts:
+        if self._exchange.is_all_or_nothing and not averaged.gathered.counts:
             self._bytes_before_discarded = bytes_before
             return None
         self._bytes_before_discarded = None
-        # With secure aggregation, the partners are the members of the sum.
+        # With secure aggregation or slices, the partners are the members of the mean.
         partners = averaged.gathered.summed or partners
         self._counter.update_group_size(partners, trio.current_time() - started)
         averaged = await self._with_completed(averaged)
@@ -169,9 +183,6 @@ class Rounds:
             local.contribution.on_steps(number, local.progress.data.samples, span=turn.span)
             await self._ledger.on_steps()
         vectors = await self._exchange.planner.encode(done, vectors)
-        # A cut-off peer repeats the same round number. Add the repeats, so that evaluations still
-        # become due.
-        self._evaluator.begin(number + self._counter.repeats, done, span=turn.span)
         return done, self._outgoing(vectors)
 
     async def finish(self) -> bool:
@@ -196,15 +207,15 @@ class Rounds:
 
     async def _average(self, trained: Trained, *, rests: bool) -> Averaged:
         """Run the exchange and the side work, and end the round in the counter."""
-        offered = (meter.side_work(trained.round, rests=rests) for meter in self._meters)
-        side_work = [work for work in offered if work is not None]
+        of_meters = (meter.side_work(trained.round, rests=rests) for meter in self._meters)
+        side_work = [work for work in of_meters if work is not None]
         runs_ahead = self._job.runs_ahead(trained.round) and not (rests or trained.is_cut_off)
-        # Mixing changes the model, so `mix` first waits for this event.
+        # Mixing changes the model, so it first waits for this event.
         is_side_work_done = trio.Event()
         # If the owner pauses during the steps ahead, the neighbours are told only after this event.
         have_messages_arrived = trio.Event()
         has_side_work = side_work or runs_ahead or self._evaluator.is_due
-        # An error in the next round's steps. `mix` raises it.
+        # An error in the next round's steps. `finish_side_work` raises it.
         error_ahead: LearnerFailed | LearnerDied | None = None
 
         async def do_side_work() -> None:
@@ -220,20 +231,23 @@ class Rounds:
                 error_ahead = error
             is_side_work_done.set()
 
-        async def mix(gathered: Gathered, *, counts: bool) -> Averaged:
+        async def finish_side_work() -> None:
             have_messages_arrived.set()
             if has_side_work:
                 await is_side_work_done.wait()
             if error_ahead is not None:
                 raise error_ahead
-            for meter in self._meters:
-                await meter.before_mixing(trained, gathered)
-            return await self._mix(trained.round, gathered, counts=counts)
 
         async def exchange() -> Averaged:
-            averaged = await self._exchange.average(trained, mix)
+            offered = replace(trained, finish_side_work=finish_side_work)
+            async with self._exchange.gathering(offered) as gathered:
+                await finish_side_work()
+                for meter in self._meters:
+                    await meter.before_mixing(trained, gathered)
+                averaged = await self._mix(trained, gathered)
+                self._exchange.on_mixed(trained, averaged)
             # No await in between, so that no neighbour's message meets a half-finished round.
-            self._counter.end_round(trained.round, counts=averaged.counts)
+            self._counter.end_round(averaged.mixed.round, counts=gathered.counts)
             return averaged
 
         if not has_side_work:
@@ -256,15 +270,30 @@ class Rounds:
         if not is_beyond_end and await self._ledger.count_ahead(number):
             await self._work.run_ahead(arrived)
 
-    async def _mix(self, number: int, gathered: Gathered, *, counts: bool) -> Averaged:
-        command, payload = Mix.of_row(
+    async def _mix(self, trained: Trained, gathered: Gathered) -> Averaged:
+        if (sliced := gathered.entry) is None:
+            command, payload = self._mix_command(trained.round, gathered)
+        else:
+            command, payload = mix_command(
+                sliced.entry,
+                me=self._local.overlay.my_id,
+                name_of=short,
+                judged=trained.judged if sliced.judged_changes else "",
+                judged_changes=sliced.judged_changes,
+            )
+            self._evaluator.on_judged_download(sliced.judged_s)
+        mixed, vectors = await self._work.call(command, Mixed, payload)
+        return Averaged(gathered.without_messages(), mixed, self._outgoing(vectors))
+
+    def _mix_command(self, number: int, gathered: Gathered) -> tuple[Mix, list[Payload]]:
+        return Mix.of_row(
             number,
             gathered.row,
             {peer: message.vectors for peer, message in gathered.received.items()},
             me=self._local.overlay.my_id,
             unweighted=gathered.unweighted_deltas,
             copies=gathered.copies,
-            counts=counts,
+            counts=gathered.counts,
             # Alone means that no model has arrived, although this peer trains with others.
             is_alone=not gathered.models
             and (gathered.sits_out or self._local.progress.position.had_partners),
@@ -272,8 +301,6 @@ class Rounds:
             # The learner measures what this sender's model does to this peer's; '' for none.
             judged=self._evaluator.whom_to_judge(gathered.received),
         )
-        mixed, vectors = await self._work.call(command, Mixed, payload)
-        return Averaged(gathered.without_messages(), mixed, counts, self._outgoing(vectors))
 
     def _outgoing(self, vectors: Buffer) -> Outgoing | None:
         """Split the learner's bytes into the true message and any forged messages; None if there
@@ -343,7 +370,7 @@ def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, Ma
     A robust rule, or an algorithm that weights by age or by loss, may have changed the
     weights in `gathered`.
     """
-    # A secure sum (`summed`) and push-sum (`pushes`) always keep the row's weights.
+    # A secure sum or an entry (`summed`) and push-sum (`pushes`) always keep the row's weights.
     if mixed.weights is None or gathered.summed or job.traits.pushes:
         return gathered.row.own_weight, gathered.row.weights
     return max(0.0, 1.0 - sum(mixed.weights.values())), mixed.weights
@@ -355,7 +382,8 @@ def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed)
 
     Returns how many messages the rule rejected; None if no rule rejects whole messages.
     """
-    for peer in mixed.rejected:  # only the senders of values that are not finite
+    # These have sent values that are not finite. The sliced exchange names its reducers itself.
+    for peer in () if gathered.entry else mixed.rejected:
         trust.refuse(peer, NOT_FINITE, f"in round {mixed.round}")
     if not robust.active:
         return None

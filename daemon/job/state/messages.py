@@ -28,9 +28,11 @@ from learner.job.sections.plan import (
     MAX_FIXED_ROUNDS,
     OUTER_RULE_SINCE,
     PLANS_SINCE,
+    SLICES_SINCE,
 )
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
+from learner.slices.history import MAX_MEMBERS, OUTSIDE, Name, Status
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
 from overlay.wire.codec import Codec, Packed, since
 
@@ -338,7 +340,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
 
     - `span`: how many rounds the sender's turn covers.
     - `overlap`: how many steps the sender will take during the exchange.
-    - `base`: the digest of the sender's joint model, which is the reference of its changes; or ''.
+    - `base`: the digest of a model that neighbours may have too, such as the initial one; or ''.
     - `group`: a digest of the sender and its partners.
     - `steps_s`: the seconds that the steps of one round take; 0 without steps.
     - `work_s`: the seconds for encoding and mixing a message that holds only the model's changes.
@@ -351,11 +353,12 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     - `wants_copies`: whether the sender would send changes to such copies.
     - `lacks_kernels`: whether the sender cannot load numba, and so needs whole messages.
     - `partners`: the members that train with the sender, by the beginnings of their ids.
-    - `refused`: those of them that may not fetch the joint state now (`learner.job.agreement`).
+    - `refused`: sent by 0.7.0, and not read.
     - `unlinked`: the members to which the sender has needed a link for a minute, in vain.
     - `max_s`, `min_rate`: the sender's longest recent turn, and its lowest bytes per second in a
       turn. Members wait for each other, so the sender's turn includes the time of the slowest one.
       A member that claims to be much slower is not believed (`learner.job.member_state`).
+    - `wants_whole`: whether one of the sender's partners has blocked another.
     """
 
     run: str
@@ -377,6 +380,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     unlinked: Annotated[tuple[str, ...], since(JOINT_MODEL_SINCE)] = ()
     max_s: Annotated[float, msgspec.Meta(ge=0), since(JOINT_MODEL_SINCE)] = 0.0
     min_rate: Annotated[float, msgspec.Meta(ge=0), since(JOINT_MODEL_SINCE)] = 0.0
+    wants_whole: Annotated[bool, since(SLICES_SINCE)] = False
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)
@@ -386,6 +390,22 @@ class Conditions(Packed, frozen=True, tag="conditions"):
             raise ValueError("out of range")
         if not all(1e-3 <= rate < 1e18 for rate in self.rates.values()):
             raise ValueError("out of range")
+
+
+class InHistory(Packed, frozen=True, tag="history"):
+    """The sender's `status` in the sliced exchange (`learner.slices`). Since SLICES_SINCE.
+
+    `blocked` has the linked members that its owner has blocked, and `unlinked` is as in
+    `Conditions`. Both have the beginnings of ids.
+    """
+
+    run: str
+    status: Status = OUTSIDE
+    blocked: Annotated[tuple[Name, ...], msgspec.Meta(max_length=MAX_MEMBERS)] = ()
+    unlinked: Annotated[tuple[Name, ...], msgspec.Meta(max_length=MAX_MEMBERS)] = ()
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, 0)
 
 
 # The default of `Have.share`: both peers move halfway, to the mean of their models.
@@ -570,6 +590,7 @@ Note = (
     | Passed
     | Receipt
     | Conditions
+    | InHistory
     | Have
     | Paired
     | Shared

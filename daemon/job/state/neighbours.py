@@ -25,6 +25,7 @@ from daemon.job.state.messages import (
     SLOW,
     Announce,
     Conditions,
+    InHistory,
     MergeStep,
     Passed,
     Shared,
@@ -66,6 +67,7 @@ class Neighbour:
     shared: Shared | None = None  # its metrics, if its owner shares them
     merging: MergeStep | None = None  # its last step in the merge
     conditions: Conditions | None = None  # its last ones, in a job with a plan
+    history: InHistory | None = None  # its last status in a sliced exchange
     # Whether it may repeat its last announcement, because the link is new.
     may_repeat: bool = False
 
@@ -186,6 +188,19 @@ class View:
         """The last conditions that a neighbour has sent."""
         neighbour = self._valid_report(peer)
         return None if neighbour is None else neighbour.conditions
+
+    def on_history(self, peer: str, note: InHistory) -> None:
+        neighbour = self._reports.get(peer)
+        if neighbour is not None and neighbour.is_in_run(note.run):
+            neighbour.history = note
+            if note.status.is_open or note.status.is_downloading:
+                neighbour.slow = False  # it tries the connection again
+                neighbour.conditions = None  # it will not announce their round
+
+    def history(self, peer: str) -> InHistory | None:
+        """The last status that a neighbour has sent about a sliced exchange."""
+        neighbour = self._valid_report(peer)
+        return None if neighbour is None else neighbour.history
 
     def skips_planned_round(self, peer: str, note: Announce) -> bool:
         """Whether `note` skips a round for which the neighbour has sent its conditions, and which
@@ -309,11 +324,10 @@ class View:
         neighbour = self._valid_report(peer)
         return neighbour.announced.get(number) if neighbour is not None else None
 
-    def newest_form(self, peer: str) -> str:
-        """The `form` of a neighbour's newest announcement, or ''."""
+    def last_announced(self, peer: str) -> int:
+        """The newest round that a neighbour has announced, or 0."""
         neighbour = self._valid_report(peer)
-        announced = neighbour.announced if neighbour else {}
-        return announced[max(announced)].form if announced else ""
+        return max(neighbour.announced, default=0) if neighbour else 0
 
     def has_announced(self, peer: str) -> bool:
         """Whether a neighbour has announced any round since its learner started."""

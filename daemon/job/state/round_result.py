@@ -73,7 +73,7 @@ class RoundResult:
     exchange_s: float = 0.0  # the duration of an exchange that the round did not wait for
     slow_peers: tuple[str, ...] = ()  # the ids of the partners that `slow` counts
     has_others: bool = False  # whether the network has other peers that train
-    sits_out: bool = False  # this peer lacks the holders' joint model, so it has exchanged nothing
+    sits_out: bool = False  # this peer's change is not in the joint model of this round
     is_restored: bool = False  # read from the store after a restart
     evaluation: Evaluated | None = None  # the evaluation after the mixing
 

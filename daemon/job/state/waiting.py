@@ -28,8 +28,7 @@ SILENT_S = 15.0
 # plan, wait for every transfer that is at least this fast (`WaitsForAll`).
 MIN_RATE = 12_500
 # With a plan, a transfer's speed is judged only after this time, because at first it may wait
-# behind other data. Giving up is costly too: if only some members get a compressed message, all of
-# them need an uncompressed one afterwards.
+# behind other data.
 JUDGED_AFTER_S = 20.0
 # The waits of `merge_patience_s` and `end_patience_s` last as long as PATIENCE_ROUNDS rounds, and
 # at least MIN_PATIENCE_S. In a long run, the second grows to RUN_FRACTION of the rounds so far.

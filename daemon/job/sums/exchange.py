@@ -17,14 +17,14 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import ClassVar, TypeVar
 
 import trio
 
 from daemon.job.exchange.inbox import MODEL, Gathered
-from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
+from daemon.job.exchange.interface import Averaged, Setup, Trained
 from daemon.job.exchange.outbox import Outbox
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import Note
@@ -167,8 +167,9 @@ class SumExchange:
         self.planner.begin(number, self._driver.agreement.span)
         return False
 
-    async def average(self, trained: Trained, mix: Mixer) -> Averaged:
-        """Add this peer's update to a group's sum, or discard it. `mix` then ends the round."""
+    @asynccontextmanager
+    async def gathering(self, trained: Trained) -> AsyncIterator[Gathered]:
+        """Add this peer's update to a group's sum, or discard it."""
         driver = self._driver
         number = trained.round
         began = trio.current_time()
@@ -196,7 +197,9 @@ class SumExchange:
             if problem:
                 driver.handle(events.Failed())  # makes the agreement give up
             if driver.given_up is None:
-                return await self._complete(trained, incoming, mix, began=began)
+                yield self._described(trained, incoming, began=began)
+                await self._complete(trained)
+                return
         except BaseException:
             driver.has_rounds = False  # take no part until the learner has a model again
             driver.withdraw()
@@ -205,7 +208,13 @@ class SumExchange:
             incoming.close()
             self._local.bytes_received += incoming.received_bytes
             self._served.end_sum()
-        return await self._discard(trained, mix, problem, has_trained=offered.counts)
+        self._report_discarded(trained, problem, has_trained=offered.counts)
+        yield Gathered(counts=False)
+        if problem:
+            await self._back_off(problem)
+
+    def on_mixed(self, trained: Trained, averaged: Averaged) -> None:
+        """No-op: the learner has had the sum before."""
 
     async def finish_run(self) -> bool:
         """Stop taking part, but wait until the slower members have completed the last sum. They
@@ -313,16 +322,14 @@ class SumExchange:
             return f"the approved members cannot be stored: {error}"
         return ""
 
-    async def _complete(
-        self, trained: Trained, incoming: Incoming, mix: Mixer, *, began: float
-    ) -> Averaged:
-        """`began` is the time at which the local training ended."""
+    def _described(self, trained: Trained, incoming: Incoming, *, began: float) -> Gathered:
+        """Describe a complete sum. `began` is the time at which the local training ended."""
         driver = self._driver
         me = self._local.overlay.my_id
         mask = self._driver.mask
         assert mask is not None
-        # The learner has the sum already, and `mix` adds it. `gathered` only describes the round
-        # for the metrics. `idle_s` is the part of the wait in which this peer had no group.
+        # The learner has the sum already, and the mixing adds it. `gathered` only describes the
+        # round for the metrics. `idle_s` is the part of the wait in which this peer had no group.
         total = sum(ready.weight for ready in mask.members.values())
         weights = {peer: ready.weight / total for peer, ready in mask.members.items()}
         own_weight = weights.pop(me)
@@ -343,7 +350,14 @@ class SumExchange:
         self._reporter.on_summed(mask, incoming.slow(trained.local_s))
         # Slower members may still need this peer's slice.
         self._served.keep_slice()
-        averaged = await mix(gathered, counts=True)
+        return gathered
+
+    async def _complete(self, trained: Trained) -> None:
+        """After the mixing, tell the agreement the new joint model."""
+        driver = self._driver
+        mask = driver.mask
+        assert mask is not None
+        others = tuple(peer for peer in mask.members if peer != self._local.overlay.my_id)
         self.on_model_replaced()
         joint = await self._describe(trained.round)
         driver.handle(events.Summed(joint, self.planner.span_after(mask.members.values())))
@@ -351,29 +365,24 @@ class SumExchange:
         self._last_mask = mask
         self._delay_s = 0.0
         self.epoch = 1 + hash(others) % 2**48  # never 0, which is the value before the first sum
-        return averaged
 
-    async def _discard(
-        self, trained: Trained, mix: Mixer, problem: str, *, has_trained: bool
-    ) -> Averaged:
+    def _report_discarded(self, trained: Trained, problem: str, *, has_trained: bool) -> None:
         """`has_trained` is false if the update has only zeros."""
         given_up = self._driver.given_up
         assert given_up is not None
         # An empty update that this peer has taken back itself is not worth a report.
         if has_trained or given_up.cause is not Cause.WITHDRAWN:
             self._reporter.on_discarded(trained.round, given_up, problem)
-        averaged = await mix(Gathered(), counts=False)
-        # Back off, unless this is the first problem in a row. A pause or a later model ends that.
-        if problem:
-            delay_s = self._delay_s
-            self._delay_s = max(FIRST_DELAY_S, 2 * self._delay_s)
-            with self._reporter.waiting(), trio.move_on_after(min(delay_s, MAX_DELAY_S)):
-                while delay_s and not (self._local.pause or self.peers_to_follow()):
-                    self._reporter.show(
-                        Waiting(awaited={}, reason=f"the last sums have failed: {problem}")
-                    )
-                    await self._local.changed()
-        return averaged
+
+    async def _back_off(self, problem: str) -> None:
+        """Wait, unless this is the first problem in a row. A pause or a later model ends that."""
+        delay_s = self._delay_s
+        self._delay_s = max(FIRST_DELAY_S, 2 * self._delay_s)
+        with self._reporter.waiting(), trio.move_on_after(min(delay_s, MAX_DELAY_S)):
+            while delay_s and not (self._local.pause or self.peers_to_follow()):
+                reason = f"the last sums have failed: {problem}"
+                self._reporter.show(Waiting(awaited={}, reason=reason))
+                await self._local.changed()
 
     # Internals.
 

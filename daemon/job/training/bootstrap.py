@@ -22,7 +22,6 @@ Rules kept here:
 from __future__ import annotations
 
 import logging
-from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 
 import trio
@@ -42,8 +41,6 @@ from daemon.job.state.status_keeper import Scope
 from daemon.job.training import preparation
 from gossipd.messages import Message
 from learner.job import reasons
-from learner.job.forms import ChangesOfJoint, form_in
-from learner.job.plans import has_joint_model
 from learner.job.settings import Job
 from learner.protocol.messages import Bootstrap, Bootstrapped, Configured
 from learner.protocol.shared_memory import Payload
@@ -81,7 +78,6 @@ class Bootstrapper:
         goes_first: Callable[[str], bool],
         stage: Scope,
         counter: RoundCounter,
-        has_plan: Callable[[], bool],
     ) -> None:
         """`tensors` has the names and shapes of the model's tensors. `goes_first(peer)` says
         whether a neighbour's model wins over this peer's, if both begin at the same time.
@@ -90,8 +86,6 @@ class Bootstrapper:
         """The donors of the last model that replaced this peer's."""
         self._failed_downloads = 0
         self._goes_first = goes_first
-        self._job = job
-        self._has_plan = has_plan
         self._stage = stage
         self._counter = counter
         self._local = local
@@ -296,18 +290,9 @@ class Bootstrapper:
         return round
 
     def _holders_among(self, donors: Sequence[str]) -> list[str]:
-        """Return the largest group of donors that share a plan's joint model, if there is one."""
-        forms = {peer: form_in(self._local.view.newest_form(peer)) for peer in donors}
-        # Right after an absence, no donor may have announced a message, so the forms are unknown.
-        # If the plan uses a joint model, assume that all donors hold it.
-        if self._has_plan() and not any(map(self._local.view.has_announced, donors)):
-            count = len(self._local.overlay.graph.learners())
-            return list(donors) if has_joint_model(self._job, count) else []
-        # Donors that hold the same joint model announce equal forms.
-        form_counts = Counter(form for form in forms.values() if isinstance(form, ChangesOfJoint))
-        # This is None if no donor holds a joint model. No form equals None, so the result is empty.
-        most_common = max(form_counts, key=form_counts.__getitem__, default=None)
-        return [peer for peer in donors if forms[peer] == most_common]
+        """Return the donors that are in a history, and so have one joint model."""
+        notes = {peer: self._local.view.history(peer) for peer in donors}
+        return [peer for peer, note in notes.items() if note is not None and note.status.is_open]
 
     async def _replace_fragment(
         self, donors: Sequence[str], fragment: int

@@ -52,7 +52,7 @@ from learner.job.defaults import (
     without_correction,
 )
 from learner.job.lengths import LENGTH_KEYS, WrittenLength
-from learner.job.plans import leaves_graph, may_plan_turns
+from learner.job.plans import EARLIER_MAX_OWNERS, MAX_OWNERS, leaves_graph, may_plan_turns
 from learner.job.sections.plan import OUTER_RULE_SINCE
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
@@ -79,6 +79,7 @@ class Choice:
       does not send it.
     - `mixes_with_all`: true if a small network mixes all with all (`learner.job.plans`).
     - `scales_steps`: all releases since 0.7.0 set it. That release scales learning rates only then.
+    - `max_owners`: the most peers that keep one joint model.
     """
 
     keys: tuple[str, ...] = ()
@@ -89,6 +90,7 @@ class Choice:
     length: WrittenLength | None = None
     mixes_with_all: bool = False
     scales_steps: bool = False
+    max_owners: int = MAX_OWNERS
 
 
 def _encode(choice: Choice) -> str:
@@ -96,6 +98,8 @@ def _encode(choice: Choice) -> str:
     # A choice that was made before 0.7.0 lacks these two keys. Encode it as that release did.
     if not choice.scales_steps:
         del table["scales_steps"], table["mixes_with_all"]
+    if choice.max_owners == EARLIER_MAX_OWNERS:  # the same for 0.8.0
+        del table["max_owners"]
     return json.dumps({key: value for key, value in table.items() if value is not None})
 
 
@@ -121,6 +125,7 @@ def _decode(text: str) -> Choice:
             length=_decode_length(table.get("length")),
             mixes_with_all=bool(table.get("mixes_with_all")),
             scales_steps=bool(table.get("scales_steps")),
+            max_owners=MAX_OWNERS if "max_owners" in table else EARLIER_MAX_OWNERS,
         )
     except (KeyError, TypeError) as error:
         raise ValueError(f"no choice of defaults: {error}") from None

@@ -194,7 +194,6 @@ class Loop:
             configured=configured,
             tensors=start.tensors,
             goes_first=first_weights.goes_first,
-            has_plan=setup.has_plan,
             counter=counter,
             stage=start.stage,
         )
@@ -377,8 +376,7 @@ class Loop:
         # With secure aggregation: there is no sum group in which this peer could sum its update.
         if self._needs_group and (wait_reason := self._needs_group.why_wait()):
             return _Wait(wait_reason)
-        # With a plan, join a turn that partners have begun, even with too few peers. They would
-        # otherwise advance the joint model without this peer, which would have to fetch it again.
+        # With a plan, take a turn for which partners wait, even with too few peers.
         if ready_count < self._job.peers_needed and not self._exchange.planner.is_turn_begun:
             reason = f"{ready_count} of at least {self._job.peers_needed} peers are here"
             if fetching := local.trainers.fetching():

@@ -68,6 +68,7 @@ from learner.protocol.messages import (
     Snapshot,
     SnapshotTaken,
 )
+from learner.slices.events import RESULT
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
 
@@ -137,6 +138,7 @@ class Run:
             take_model=self._take_model,
             has_plan=is_planned,
             mixes_with_all=lambda: choice().mixes_with_all,
+            max_owners=lambda: choice().max_owners,
         )
         exchange_class = exchange_of(job)
         self.exchange = exchange_class(setup)
@@ -240,9 +242,9 @@ class Run:
     def has_gradients(self, stream: str) -> bool:
         """Whether the blobs of a stream carry this peer's mean gradient, if it has computed one."""
         # Only the algorithm SCAFFOLD sends gradients, and only in a round's messages. The first
-        # word of their stream's name is STREAM in an ordinary round, SHARE in a secure sum, and ASK
-        # in an exchange in the background.
-        has_messages = stream.partition(" ")[0] in (STREAM, SHARE, ASK)
+        # word of their stream's name is STREAM in an ordinary round, RESULT for a slice's mean,
+        # SHARE in a secure sum, and ASK in an exchange in the background.
+        has_messages = stream.partition(" ")[0] in (STREAM, RESULT, SHARE, ASK)
         return self._job.algorithm.name == SCAFFOLD and has_messages
 
     # Requests to the learner from outside the run.

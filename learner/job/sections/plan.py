@@ -8,9 +8,8 @@ from learner.schema import setting
 
 PLANS_SINCE = 22  # the protocol version
 JOINT_MODEL_SINCE = 23  # the version from which a small network keeps one joint model
-# The version with `learner.algorithms.scaffold_outer`. A compressed message refers to the momentum,
-# so earlier versions get whole models.
-OUTER_RULE_SINCE = 24
+OUTER_RULE_SINCE = 24  # the version with `learner.algorithms.scaffold_outer`
+SLICES_SINCE = 25  # the version with `learner.slices`. Earlier versions get whole models
 MAX_BITS = 8.0
 MAX_FIXED_ROUNDS = 100
 
