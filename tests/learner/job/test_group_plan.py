@@ -1,21 +1,20 @@
 """What a group decides from its members' notes."""
 
 from dataclasses import replace
-from itertools import permutations
 
 import pytest
 
-from learner.job.forms import ChangesOfCopy, ChangesOfJoint, Whole, WholeForJoint
+from learner.job.forms import ChangesOfCopy, Whole
 from learner.job.group_plan import Decision, decide
-from learner.job.member_state import MemberState, Witness
+from learner.job.member_state import MemberState, Witness, disbelieved
 from learner.job.planning import Owner, Workload
 from learner.job.plans import Turn
 from learner.job.reading import job_from_table
 
 A, B, C = (letter * 52 for letter in "abc")
 JOB = job_from_table({"model": {"name": "script"}, "training": {"rounds": 100}}, source="test")
-WORKLOAD = Workload(10_000_000, 50_000_000, 10, 75, True)
-SLOW = 6e6  # bytes a second
+WORKLOAD = Workload(10_000_000, 50_000_000, 10, 100, True)
+SLOW = 4e7  # bytes a second
 
 
 def notes(rate=SLOW, **of_c):
@@ -37,10 +36,9 @@ def among_neighbours(conditions, rounds_left=95):
     )
 
 
-def test_all_members_find_the_same_form_and_turn():
-    decisions = [replace(decided(notes(), me=me), partners=None) for me in (A, B, C)]
-    assert decisions == [decisions[0]] * 3
-    assert (decisions[0].form, decisions[0].next_turn == Turn(2)) == (ChangesOfJoint("base"), True)
+def test_all_members_find_the_same_turn_for_whole_models():
+    decisions = [decided(notes(), me=me) for me in (A, B, C)]
+    assert decisions == [Decision(next_turn=Turn(3))] * 3
     assert decided(notes(rate=1e10)) == Decision()
 
 
@@ -50,50 +48,15 @@ def test_the_plan_follows_the_owner_with_the_slowest_steps():
     assert decided(notes(times=Owner(100.0, 0.05))) == Decision()
 
 
-def test_the_slow_sender_gets_the_fewest_bits_in_any_order_of_the_notes():
-    conditions = notes(rates={A: SLOW, B: SLOW / 8})
-    for order in permutations(conditions.items()):
-        a, b, c = (decided(dict(order), me=me).bits for me in (A, B, C))
-        assert b < a == c
-
-
 def test_a_member_that_is_behind_exchanges_nothing_and_one_that_is_late_is_left_out():
-    assert decided(notes(round=4), me=C) == Decision(partners=())
-    assert decided(notes(round=7)).partners == (B,)
-    assert decided(notes(round=4)).partners == (B,)
-
-
-def test_one_member_with_another_base_enters_and_a_tie_sends_whole_messages():
-    states = notes(reference_digest="other")
-    for me in states:
-        decision = decided(states, me=me)
-        assert (decision.form, decision.agreement.entrants) == (ChangesOfJoint("base"), {C})
-    del states[B]
-    assert decided(states).form == WholeForJoint()
-
-
-@pytest.mark.parametrize(
-    ("member", "change"),
-    [
-        (A, {"partners": frozenset([B])}),
-        (C, {"partners": frozenset([A])}),
-    ],
-)
-def test_a_member_enters_only_if_all_holders_expect_it(member, change):
-    states = notes(reference_digest="other")
-    states[member] = replace(states[member], **change)
-    decisions = [decided(states, me=me) for me in states]
-    assert [decision.partners for decision in decisions] == [(B,), (A,), ()]
-    assert len({decision.next_turn for decision in decisions}) == 1
+    assert decided(notes(round=4), me=C) == Decision(sits_out=True)
+    assert decided(notes(round=7)) == decided(notes(round=4)) == decided(notes())
 
 
 def test_members_that_do_not_all_mix_with_each_other_gossip_in_every_round():
-    apart = notes(rate=SLOW / 5, reference_digest="other", group=2)
-    decision = Decision()
-    for form in [ChangesOfJoint("base")] * 3 + [Whole()]:
-        decision = decided(apart, last=decision)
-        assert decision.form == form
-    assert decision.next_turn == Turn()
+    apart = notes(group=2)
+    first = decided(apart)
+    assert (first.next_turn, decided(apart, last=first).next_turn) == (Turn(3), Turn())
 
 
 @pytest.mark.parametrize(
@@ -101,18 +64,17 @@ def test_members_that_do_not_all_mix_with_each_other_gossip_in_every_round():
 )
 def test_a_slowness_that_no_other_member_has_seen_is_ignored(of_c):
     states = notes(**of_c)
-    assert decided(states) == replace(decided(notes()), disbelieved=(C,))
+    assert (decided(states), disbelieved(states)) == (decided(notes()), (C,))
     del states[B]
-    assert (decided(states).form, decided(states).disbelieved) == (ChangesOfJoint("base"), ())
+    assert (decided(states).next_turn, disbelieved(states)) == (Turn(3), ())
 
 
-def test_a_script_that_follows_no_plan_leaves_compression_only():
-    decision = decided(notes(follows_plan=False))
-    assert (decision.form, decision.next_turn) == (ChangesOfJoint("base"), Turn())
+def test_a_script_that_follows_no_plan_keeps_turns_of_one_round():
+    assert decided(notes(follows_plan=False)).next_turn == Turn()
 
 
 def test_a_note_cannot_put_off_the_next_exchange():
-    assert decided(notes(overlap=1_000_000)).next_turn.span == 2
+    assert decided(notes(overlap=1_000_000)).next_turn.span == 3
 
 
 def test_steps_that_take_no_time_are_none():
@@ -132,7 +94,7 @@ def test_steps_that_take_no_time_are_none():
     ],
 )
 def test_neighbours_get_changes_only_if_all_have_the_copy(of_c, form):
-    decision = among_neighbours(notes(rate=SLOW / 5, **of_c))
+    decision = among_neighbours(notes(rate=SLOW / 30, **of_c))
     assert (decision.form, decision.keeps_copies, decision.next_turn.span) == (form, True, 1)
     assert among_neighbours(notes(**of_c), rounds_left=0).form == Whole()
 

@@ -57,7 +57,7 @@ def test_a_long_run_has_enough_bits_in_turns_of_two_to_three_exchanges(mbits, we
 
 
 def test_a_slow_owner_sends_less_but_the_others_wait_at_the_floor():
-    plan, share = planned(100, 100, 100, 1, rounds=50)
+    plan, share = planned(100, 100, 100, 1, rounds=20)
     assert plan.bits[-1] == pytest.approx(MIN_OWN_BITS * 10 * plan.rounds, abs=0.01)
     assert plan.bits[0] > plan.bits[-1]
     assert share < 0.1
@@ -85,8 +85,14 @@ def test_rounds_of_an_unknown_number_of_steps_get_enough_bits():
     assert plan_exchange(workload, [Owner(5.0, 0.3, 30 * MBIT)] * 4).bits == (ENOUGH_BITS,) * 4
 
 
-def test_a_short_run_keeps_its_exchanges_and_some_jobs_only_compress():
-    assert planned(20, 20, 20, 20, rounds=20)[0].rounds == 1
+def test_a_short_run_gets_longer_turns_before_fewer_bits():
+    plan, share = planned(20, 20, 20, 20, rounds=50)
+    assert (plan.rounds, plan.bits) == (5, (ENOUGH_BITS,) * 4)
+    assert share > 0.5
+
+
+def test_a_short_run_keeps_ten_exchanges_and_some_jobs_only_compress():
+    assert planned(20, 20, 20, 20, rounds=19)[0].rounds == 1
     plan, _ = planned(20, 20, 20, 20, can_span=False)
     assert (plan.rounds, plan.overlap) == (1, 0)
     assert plan.bits
@@ -136,14 +142,15 @@ def test_an_impossible_plan_is_refused(table, problem):
     [
         (8, {}, "complete"),
         (16, {"algorithm": "dpsgd", "plan": {"auto": True}}, "complete"),
-        (17, {}, "expander"),
+        (32, {}, "complete"),
+        (33, {}, "expander"),
         (8, {"gossip": {"topology": "expander"}}, "expander"),
         (8, {"gossip": {"degree": 6}}, "expander"),
         (8, {"gossip": {"topology": "ring"}}, "ring"),
         (8, {"plan": {"auto": False}}, "expander"),
     ],
 )
-def test_up_to_16_owners_mix_with_all_unless_the_job_names_its_graph(owners, table, topology):
+def test_up_to_32_owners_mix_with_all_unless_the_job_names_its_graph(owners, table, topology):
     job = script_job(partition={"parts": owners}, **table)
     for read in job, job_from_table(as_submitted(job), source="test"):
         assert with_chosen_graph(read).gossip.topology == topology

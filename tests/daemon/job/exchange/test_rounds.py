@@ -76,12 +76,11 @@ class Local(LocalPeer):
 
 async def gathered_in(exchange, number):
     """What the exchange gives the learner to mix in round `number`."""
-
-    async def mix(gathered, *, counts):
-        return Averaged(gathered, SimpleNamespace(rejected=()), counts, None)
-
     trained = Trained(number, Outgoing(bytearray(4 * VALUES)), 0.0, is_cut_off=False)
-    return (await exchange.average(trained, mix)).gathered
+    async with exchange.gathering(trained) as gathered:
+        mixed = SimpleNamespace(round=number, rejected=())
+        exchange.on_mixed(trained, Averaged(gathered, mixed, None))
+    return gathered
 
 
 class Rounds:
@@ -118,6 +117,7 @@ def opened(clock):
             samples=100,
             keeps_sum=False,
             fragment_values=VALUES,
+            buffer_values=0,
             resumed_span=1,
             round=0,
         )

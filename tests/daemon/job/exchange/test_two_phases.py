@@ -2,6 +2,7 @@
 
 import dataclasses
 from collections import defaultdict
+from contextlib import asynccontextmanager
 
 import torch
 import trio
@@ -34,7 +35,8 @@ class AllReduce:
         self.local.send_state()
         return False
 
-    async def average(self, trained, mix):
+    @asynccontextmanager
+    async def gathering(self, trained):
         number, overlay = trained.round, self.local.overlay
         members = sorted([overlay.my_id, *overlay.links])
         slices = as_tensor(trained.message.message).tensor_split(len(members))
@@ -42,8 +44,7 @@ class AllReduce:
         mean = torch.stack(shares).mean(0)
         means = await self.all_to_all("slice", number, dict.fromkeys(members, mean))
         received = {"mean": Received(number, as_bytes(torch.cat(means)))}
-        gathered = Gathered(received, MixingRow(0.0, {"mean": 1.0}), partners=tuple(overlay.links))
-        return await mix(gathered, counts=True)
+        yield Gathered(received, MixingRow(0.0, {"mean": 1.0}), partners=tuple(overlay.links))
 
     async def all_to_all(self, stream, number, by_member):
         """Offer each member its tensor. Returns what each has for this peer."""
@@ -71,6 +72,7 @@ class AllReduce:
         pass
 
     on_note = on_linked = on_lost = on_restarted = on_model_replaced = on_rounds_skipped = ignore
+    on_mixed = ignore
 
 
 def as_tensor(data):

@@ -1,0 +1,168 @@
+"""The plan that follows from an entry, and the results that make an entry."""
+
+from collections import Counter
+
+import pytest
+from msgspec.structs import replace
+
+from learner.job.member_state import MemberState
+from learner.job.planning import Owner
+from learner.job.plans import Turn, workload_of
+from learner.job.reading import job_from_table
+from learner.slices import codec, commands, events
+from learner.slices.assignment import assign
+from learner.slices.history import (
+    MAX_PARTS,
+    Change,
+    ChangeHeader,
+    Contributor,
+    Entry,
+    Report,
+    Result,
+    ResultHeader,
+)
+from learner.slices.succession import Terms, first_head, founded, next_head
+
+WEIGHTS = 10**7
+JOB = job_from_table({"model": {"name": "script"}, "training": {"rounds": 1000}}, source="test")
+TERMS = Terms(JOB, workload_of(JOB, WEIGHTS, 5 * WEIGHTS), WEIGHTS)
+LINE = 12_500_000  # bytes a second
+REPORT = Report(steps_s=1.0, follows_plan=True)
+NEW = [""] * MAX_PARTS
+
+
+def states_of(names, line=LINE, **fields):
+    rates = dict.fromkeys(names, line / (len(names) - 1))
+    usual = {"times": Owner(1.0, 0.0), "rates": rates} | fields
+    return {
+        name: MemberState(1, 0, "", 0, True, {}, False, partners=frozenset(names) - {name}, **usual)
+        for name in names
+    }
+
+
+def head_of(names):
+    return founded(first_head(TERMS, states_of(names), me=names[0], turn=Turn()), state="first")
+
+
+def entry_of(head, names=None, *, lines=(), reach=(), report=REPORT, skipped=()):
+    names = names or list(head.members)
+    others = len(names) - 1
+    lines = dict.fromkeys(names, LINE) | dict(lines)
+    reach = dict.fromkeys(names, others) | dict(reach)
+    contributors = tuple(Contributor(name, 1, reach[name], lines[name] // others) for name in names)
+    result = Result(ResultHeader(contributors, report, b""), b"mean")
+    return Entry(head, dict.fromkeys(range(len(head.reducers)), result)).without(skipped)
+
+
+def after(entry, state="next"):
+    return next_head(TERMS, entry, state=state)
+
+
+def test_the_digest_covers_the_parent_the_results_and_the_state():
+    head = head_of("abc")
+    entry = entry_of(head)
+    header = replace(entry.results[0].header, sha256=b"other")
+    heads = [
+        after(entry),
+        after(entry, state="other"),
+        after(entry_of(replace(head, digest="other"))),
+        after(Entry(head, entry.results | {0: Result(header, b"other")})),
+    ]
+    assert len({head.digest for head in heads}) == 4
+    assert after(entry) == after(Entry(head, dict(reversed(entry.results.items()))))
+
+
+def test_training_counts_each_contribution_to_each_part():
+    head = head_of("abc")
+    assert after(entry_of(head)).training == head.training + 3 * MAX_PARTS
+    assert after(entry_of(head, "ab", skipped=[2])).training == head.training + 2 * 64
+    assert head_of("abcd").training > head.training
+
+
+def test_32_owners_have_the_plan_of_4_or_a_slightly_longer_one():
+    few, many = (after(entry_of(head_of([f"{n:02}" for n in range(count)]))) for count in (4, 32))
+    assert (few.bits, few.turn.span, many.bits, many.turn.span) == (3.0, 1, 3.0, 2)
+    assert Counter(many.parts) == dict.fromkeys(range(32), 3)
+
+
+@pytest.mark.parametrize(
+    ("options", "reducers"),
+    [
+        ({}, "abcd"),
+        ({"lines": {"d": LINE // 5}}, "abc"),
+        ({"reach": {"a": 2, "d": 2}}, "bc"),
+        ({"skipped": [1]}, "acd"),
+        ({"names": "abcde"}, "abcd"),
+        ({"names": "abc"}, "abc"),
+    ],
+)
+def test_slow_badly_linked_failed_and_new_members_reduce_nothing(options, reducers):
+    head = after(entry_of(head_of("abcd"), **options))
+    assert head.reducers == tuple(reducers)
+    assert head.slowest == ("d" if "lines" in options else "")
+
+
+def test_slices_follow_the_lines_but_not_their_noise():
+    reach = dict.fromkeys("abc", 2)
+    equal = assign(reach, {}, before=NEW)
+    assert equal[:6] == list("abcabc")
+    assert assign(reach, {"a": 1.1, "b": 1.0, "c": 0.9}, before=equal) == equal
+    unequal = assign(reach, {"a": 2.0, "b": 1.0, "c": 1.0}, before=equal)
+    assert Counter(unequal) == {"a": 48, "b": 24, "c": 24}
+    assert sum(old != new for old, new in zip(equal, unequal, strict=True)) == 16
+
+
+@pytest.mark.parametrize(
+    ("options", "is_open"),
+    [
+        ({"report": replace(REPORT, wants_whole=True)}, False),
+        ({"lines": dict.fromkeys("abcd", 1000 * LINE)}, False),
+        ({"skipped": range(4)}, False),
+        ({"reach": dict.fromkeys("abcd", 2)}, True),
+        ({"reach": dict.fromkeys("abcd", 2), "report": replace(REPORT, lacks_link=True)}, False),
+        ({"reach": dict.fromkeys("ab", 2), "report": replace(REPORT, lacks_link=True)}, True),
+    ],
+)
+def test_a_history_ends_when_whole_models_are_better(options, is_open):
+    assert after(entry_of(head_of("abcd"), **options)).is_open == is_open
+
+
+def test_the_last_exchange_has_more_bits_and_ends_the_history():
+    last = after(entry_of(replace(head_of("abc"), round=998)))
+    assert (last.next_round, last.bits) == (1000, 6.0)
+    assert not after(entry_of(last)).is_open
+
+
+def test_one_reducer_cannot_invent_a_slowness():
+    entry = entry_of(head_of("abc"))
+    header = replace(entry.results[0].header, report=replace(REPORT, steps_s=1e6))
+    spoilt = Entry(entry.head, entry.results | {0: Result(header, b"mean")})
+    assert after(spoilt).bits == after(entry).bits > 0
+
+
+@pytest.mark.parametrize(
+    "fields", [{"line": 1000 * LINE}, {"wants_whole": True}, {"lacks_kernels": True}]
+)
+def test_no_history_is_founded_if_whole_models_are_better(fields):
+    assert first_head(TERMS, states_of("abc", **fields), me="a", turn=Turn()) is None
+
+
+def test_a_result_names_who_has_contributed_and_keeps_a_missing_members_weight():
+    head = after(entry_of(head_of("abcd")))
+    header = ChangeHeader(REPORT, 3)
+    changes = {"a": Change(header, b"a"), "b": Change(header, b""), "c": Change(header, b"nan")}
+    reduction = commands.Reduction.of(events.Reduce(head, changes), JOB, me="a", records_of=len)
+    assert (reduction.command.weights, reduction.command.absent_weight) == ((1, 1), 1)
+    result = reduction.result(b"mean", rejected=[1], rates={})
+    entry = Entry(head, {0: result, 1: entry_of(head).results[1]})
+    assert entry.shares() == {"a": 0.625, "b": 0.125, "c": 0.125, "d": 0.125}
+    assert [entry.slices_counting(name) for name in "abc"] == [(0, 1), (1,), (1,)]
+
+
+@pytest.mark.parametrize("cut", [slice(0, 3), slice(8, None), slice(0, -1)])
+def test_a_damaged_blob_is_refused(cut):
+    header = ChangeHeader(REPORT, 3)
+    blob = codec.pack(header, b"change")
+    assert codec.unpack(blob, ChangeHeader) == (header, b"change")
+    with pytest.raises(ValueError, match="header"):
+        codec.unpack(blob[cut], ChangeHeader)

@@ -1,0 +1,42 @@
+"""Seeded histories with overlapping faults. `World.check` has what must hold in each."""
+
+import pytest
+
+from tests.conftest import SEED
+from tests.learner.slices.world import EXCHANGE_S, STATE_S, TURN_S, World, world_of
+
+HEALED_WITHIN_S = 3 * (TURN_S + EXCHANGE_S) + STATE_S
+
+
+def check(owners, seeds):
+    for seed in seeds:
+        print(f"{owners} owners, seed {seed}")
+        assert world_of(owners, seed).check() <= HEALED_WITHIN_S
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(("owners", "count"), [(2, 20), (3, 12), (4, 8)])
+def test_a_few_histories_heal(owners, count):
+    check(owners, range(count))
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize(("owners", "count"), [(2, 100), (3, 100), (4, 60), (9, 12), (32, 1)])
+def test_fixed_histories_heal(owners, count):
+    check(owners, range(100, 100 + count))
+
+
+@pytest.mark.parametrize(("owners", "count"), [(2, 620), (3, 620), (4, 620), (9, 130), (32, 10)])
+def test_2000_drawn_histories_heal(owners, count):
+    first = 1000 * (1 + SEED)
+    check(owners, range(first, first + count))
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("owners", [2, 4])
+def test_a_flapping_link_makes_no_fork(owners):
+    for seed in range(5):
+        world = World(owners, seed)
+        world.add_faults(["flap"])
+        world.check()
+        assert not world.downloads
