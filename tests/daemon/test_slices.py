@@ -1,0 +1,103 @@
+"""What a sliced exchange shows of single partners, and what it does with results that others
+pass on. Real scripts, in virtual time."""
+
+import math
+
+import msgspec
+import pytest
+
+import gossipd
+from daemon.job.exchange.sliced.transfers import Transfers
+from daemon.job.monitors import evaluator
+from learner.protocol.messages import HARMS
+from tests.daemon.test_healing import befall, downloads, end, reach, whole_exchanges
+from tests.daemon.test_plans import (
+    Network,
+    lines_of,
+    small_model,  # noqa: F401 (a fixture)
+)
+from tests.daemon.unreliable_peers import begin
+
+pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
+
+
+async def test_a_row_has_the_partners_weights_and_the_consensus_distance(peers):
+    async def last_row(upload_s):
+        network = Network(lines_of("abc", upload_s), rounds=8)
+        async with peers() as start:
+            for owner in network.owners:
+                owner.name += str(upload_s)
+            await network.train(start)
+        return network.owners[0].rows[-2]
+
+    whole = await last_row(0.01)
+    sliced = await last_row(2.0)
+    assert sliced["plan"]["bits"] and sliced["plan"]["rounds"] == 1 and "plan" not in whole
+    assert list(sliced["weights"].values()) == pytest.approx([1 / 3, 1 / 3])
+    assert sliced["consensus_distance"] == pytest.approx(whole["consensus_distance"], rel=0.2)
+
+
+async def test_the_partner_that_pulls_the_wrong_way_is_found(peers, monkeypatch):
+    """The owners' steps add 0, 1 and 2 to each weight, and small weights score best."""
+    attach = gossipd.attach
+
+    def attach_with_evaluation(weights, **options):
+        return attach(weights, evaluate=lambda: {"loss": float(weights["w"].mean())}, **options)
+
+    monkeypatch.setattr(gossipd, "attach", attach_with_evaluation)
+    monkeypatch.setattr(evaluator, "MAX_TIME_FRACTION", math.inf)  # compare in every round
+    network = Network(
+        lines_of("abc"), rounds=16, plan={"bits": 4.0}, training={"evaluate_every": 1}
+    )
+    first, second, third = network.owners
+    async with peers() as start:
+        await network.train(start)
+        found = second.peer.local.influence
+    assert not whole_exchanges(second)
+    assert found[third.peer.id].verdict == HARMS
+    assert found[third.peer.id].gain < 0 < found[first.peer.id].gain
+
+
+async def test_a_result_that_is_passed_on_needs_its_reducers_signature(peers, monkeypatch):
+    """The last owner misses some exchanges. The others give it the results of absent reducers,
+    and the first of these names another contributor."""
+    network = Network(lines_of("abcd"), rounds=16, training={"min_peers": 2})
+    first, *_, last = network.owners
+    verify = Transfers._verify
+    passed_on_by = []
+
+    def alter_first(transfers, header, fetch, reducer):
+        if not passed_on_by:
+            header = msgspec.structs.replace(header, contributors=header.contributors[1:])
+        passed_on_by.append(transfers.id_of(fetch.peer))
+        verify(transfers, header, fetch, reducer)
+
+    monkeypatch.setattr(Transfers, "_verify", alter_first)
+    async with peers(certified=True) as start:
+        await begin(start, network.owners)
+        await reach(first, 4)
+        await befall(start, network.owners, "cut", 12.0)
+        await end(network.owners)
+        assert [event["peer"] for event in last.peer.saw("peer.refused")] == passed_on_by[:1]
+        assert not downloads(network)
+
+
+async def test_owners_that_are_ahead_in_a_worse_fork_go_back(peers):
+    """Two owners are split off, and the three others hang for a moment."""
+    network = Network(lines_of("abcde"), rounds=40, training={"min_peers": 2})
+    first, *_, last = owners = network.owners
+    async with peers() as start:
+        await begin(start, owners)
+        await reach(first, 3)
+        start.cut_off("d", "e")
+        await reach(first, 8)
+        for owner in owners[:3]:
+            owner.hangs[0] = 3.0
+        await reach(first, 24)
+        start.cut_off()
+        await end(owners)
+        rounds = [row["round"] for row in last.all_rows]
+        assert rounds != sorted(rounds)
+        assert (rounds[-1], last.rows[-1]["mixed"], last.script.peer.round) == (40, 4, 40)
+        assert last.peer.progress.checkpoint.round == 40
+        assert [row["round"] for row in first.all_rows] == list(range(1, 41))
