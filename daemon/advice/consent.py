@@ -280,7 +280,7 @@ def _what_is_sent(answer: ShownJob, neighbours: int) -> str:
         return f"{what} after each round, to sites of the study"
     text = f"{what} after each round, to neighbours (now {neighbours})"
     if answer.get("mixes_with_all"):
-        text = f"{what} after each round, to all members that train (above 16, to neighbours)"
+        text = f"{what} after each round, to all members that train (above 32, to neighbours)"
     elif answer.get("has_plan"):
         text += ", or on slow lines to all members"
     return f"{text}; any member can fetch that"

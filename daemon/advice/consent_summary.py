@@ -60,6 +60,7 @@ RESTORED = (
     "Your site was restored from a backup or snapshot, which does not know whether you have"
     " withdrawn or blocked a member since. If you have, do that again."
 )
+SLICES = "If all compress, each averages one slice of the updates, and all get that mean."
 KEEPS_HASHES = "gossipd keeps a copy here: hashes that give your values back. You can delete it."
 WITHDRAWING = "You can withdraw at any time, but you cannot take back what was sent."
 
@@ -140,9 +141,11 @@ def _what_only_partners_get(answer: ShownJob) -> str:
     if sends_gradients(answer["job"]) and not answer.get("sums"):
         sentences.append(f"{ONLY_PARTNERS}.")
     if answer.get("mixes_with_all"):
-        sentences.append("Up to 16 members that train are all partners of each other.")
+        sentences.append("Up to 32 members that train are all partners of each other.")
     if answer.get("has_plan"):
         sentences.append("Members that may train get the times of your steps and transfers.")
+        if not answer.get("sums"):
+            sentences.append(SLICES)
     return " ".join(sentences)
 
 

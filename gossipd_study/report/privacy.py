@@ -33,6 +33,7 @@ KINDS = {
     "slice": "the sum of all sites' masked slices",
     "joint": "the joint model of the last sum, at a site's request",
     "earlier": "the final model of a script's run, for a site that has missed that run",
+    "result": "the mean of all sites' changes of a slice of the model",
     "state": "the joint model with its momentum, for a site that has lost it",
     "merge": "the model, for the average at the end",
     "tensors": "names and shapes of the model's weights",
