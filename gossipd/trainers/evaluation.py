@@ -1,7 +1,8 @@
 """Scores a Trainer's model by its own evaluation, for the laboratory and for the option `best`.
 
 The Trainer's callbacks are switched off meanwhile, so these evaluations neither save a checkpoint
-nor count for early stopping.
+nor count for early stopping. They also stay out of the Trainer's logs: some are of an unmixed model
+or of an earlier one, so they would falsify its curves.
 """
 
 from __future__ import annotations
@@ -42,8 +43,10 @@ def of_transformers(state: Any, *, for_best: bool = False) -> Evaluate | None:
 
     def evaluate() -> dict[str, float]:
         control = dict(vars(trainer.control))
+        log_length = len(state.log_history)
         with _without_callbacks(trainer.callback_handler):
             metrics = trainer.evaluate()
+        del state.log_history[log_length:]
         vars(trainer.control).update(control)
         names = [name for name in metrics if name.startswith("eval_") and not name.endswith(SPEEDS)]
         records = _transformers_records(trainer) if for_best else {}
@@ -67,23 +70,36 @@ def of_lightning(trainer: Any, *, for_best: bool = False) -> Evaluate | None:
         return None
 
     def evaluate() -> dict[str, float]:
-        stage = trainer.state.stage
-        # Lightning expects to validate only between batches, and resets the batch's logging state.
-        # This call may come within a batch, so restore that state afterwards.
-        logging_state = vars(trainer._logger_connector)  # noqa: SLF001
-        saved_logging_state = dict(logging_state)
-        trainer.validating = True
-        try:
-            with _without_callbacks(trainer):
-                by_loader = trainer.fit_loop.epoch_loop.val_loop.run()
-        finally:
-            trainer.state.stage = stage
-            logging_state.update(saved_logging_state)
+        with _validating_unlogged(trainer), _without_callbacks(trainer):
+            by_loader = trainer.fit_loop.epoch_loop.val_loop.run()
         metrics = {name: float(value) for logged in by_loader for name, value in logged.items()}
         records = _lightning_records(trainer) if for_best else {}
         return records | _renamed(metrics, "val_")
 
     return evaluate
+
+
+@contextmanager
+def _validating_unlogged(trainer: Any) -> Iterator[None]:
+    """Put Lightning's Trainer into its validation stage, and undo what a validation records."""
+    stage = trainer.state.stage
+    validated_at = getattr(trainer, "_last_val_time", None)  # for a `val_check_interval` in time
+    # Lightning expects to validate only between batches, and resets the batch's logging state.
+    # This call may come within a batch, so the validation gets a copy of that state.
+    connector = trainer._logger_connector  # noqa: SLF001
+    logging_state = vars(connector)
+    saved_logging_state = dict(logging_state)
+    connector.reset_metrics()  # new dictionaries, so that the saved ones stay as they are
+    # The loggers stay in place, because a module may use `self.logger`.
+    connector.log_metrics = lambda *_, **__: None
+    trainer.validating = True
+    try:
+        yield
+    finally:
+        trainer.state.stage = stage
+        trainer._last_val_time = validated_at  # noqa: SLF001
+        logging_state.clear()
+        logging_state.update(saved_logging_state)
 
 
 def _lightning_records(trainer: Any) -> dict[str, float]:
@@ -109,5 +125,10 @@ def _without_callbacks(holder: Any) -> Iterator[None]:
 
 
 def _renamed(metrics: Mapping[str, Any], prefix: str) -> dict[str, float]:
-    numbers = {name: value for name, value in metrics.items() if isinstance(value, Real)}
-    return {name.removeprefix(prefix): float(value) for name, value in numbers.items()}
+    """Return the numbers, without `prefix` in their names. "val_acc" then displaces "acc"."""
+    numbers = {name: float(value) for name, value in metrics.items() if isinstance(value, Real)}
+    return {
+        name.removeprefix(prefix): value
+        for name, value in numbers.items()
+        if prefix + name not in numbers
+    }

@@ -94,11 +94,15 @@ def tell_of_best(checkpoint: str, *, is_joint: bool) -> None:
     """Name the checkpoint that the trainer found best, and warn unless it has a joint model."""
     finding = f"The best checkpoint on your own data is {checkpoint}"
     if is_joint:
-        say(f"{finding}. It has the joint model of that step")
+        say(
+            f"{finding}. It has the joint model of that step. Other owners may have other best"
+            " steps; they choose one together with the option `best`"
+        )
     else:
         say(
             f"{finding}. It is NOT known to be a joint model: one that is saved between two"
-            " exchanges favours your own data. Prefer the final model"
+            " exchanges favours your own data. Prefer the final model, or the one that the owners"
+            " choose with the option `best`"
         )
 
 

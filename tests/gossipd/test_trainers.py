@@ -13,6 +13,8 @@ import torch
 
 import gossipd
 from gossipd.script.runs.run_length import JobFitter
+from gossipd.trainers.evaluation import of_lightning
+from gossipd.trainers.run import tell_of_best
 from learner.imports import torchvision
 from learner.protocol.messages import ChooseCandidate, Evaluate, KeepCandidate, Snapshot
 
@@ -415,6 +417,52 @@ def test_lightning_scores_a_candidate_by_its_validation(learner, folder, trainin
     assert torch.equal(trained(trainer.lightning_module), weights)
 
 
+def test_scoring_a_candidate_leaves_no_trace_in_lightning(folder):
+    """The Trainer's logs, the metrics that its callbacks monitor, and the timer of its own
+    validation stay as they were. Of two metrics with one plain name, the prefixed one counts."""
+    lightning = pytest.importorskip("lightning.pytorch")
+    logged = []
+    seen = {}
+
+    class Logger(lightning.loggers.CSVLogger):
+        def log_metrics(self, metrics, step=None):
+            logged.extend(metrics)
+
+    class Module(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.layer = torch.nn.Linear(4, 1)
+
+        def training_step(self, batch, index):
+            return self.layer(batch).square().mean()
+
+        def validation_step(self, batch, index):
+            assert self.logger is not None  # a module may log pictures there
+            self.log_dict({"val_acc": 0.5, "acc": 0.25}, prog_bar=True)
+
+        def on_train_batch_end(self, outputs, batch, index):
+            if index == 1:
+                seen["before"] = self.traces()
+                seen["metrics"] = of_lightning(self.trainer, for_best=True)()
+                seen["after"] = self.traces()
+
+        def traces(self):
+            trainer = self.trainer
+            monitored = [*trainer.callback_metrics, *trainer.progress_bar_metrics]
+            return [*logged, *monitored], getattr(trainer, "_last_val_time", None)
+
+        def configure_optimizers(self):
+            return torch.optim.SGD(self.parameters(), lr=0.1)
+
+    quiet = {"enable_progress_bar": False, "enable_checkpointing": False}
+    trainer = lightning.Trainer(logger=Logger(folder), accelerator="cpu", max_epochs=1, **quiet)
+    data = torch.utils.data.DataLoader(torch.ones(6, 4), batch_size=2)
+    trainer.fit(Module(), data, data)
+    assert seen["after"] == seen["before"]
+    assert seen["metrics"] == {"acc": 0.5, "records": 6}
+    assert logged.count("val_acc") == 1  # the Trainer's own validation
+
+
 def choose_first_round(learner, folder):
     """Run three rounds, and choose the first. Returns its score and its weights."""
     learner.limit_s = LIMIT_S
@@ -438,7 +486,15 @@ def test_hugging_face_loads_the_owners_best_model_at_its_end(learner, folder, tr
     first, weights = choose_first_round(learner, folder)
     script.ended()
     assert (first.score > 0, first.records) == (True, 2)
+    # The Trainer's history has only its own evaluation, after the last step.
+    assert [entry["step"] for entry in trainer.state.log_history if "eval_loss" in entry] == [6]
     assert torch.equal(trained(trainer.model), weights)
+
+
+@pytest.mark.parametrize("is_joint", [False, True])
+def test_a_trainers_own_best_checkpoint_is_not_the_owners_choice(is_joint, capsys):
+    tell_of_best("best.ckpt", is_joint=is_joint)
+    assert "with the option `best`" in capsys.readouterr().err
 
 
 def test_lightning_waits_after_early_stopping(learner, folder, wait_for_learner, capsys):
