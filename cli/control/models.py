@@ -55,7 +55,7 @@ NO_PICKLE = (
 LOAD_SCRIPT_MODEL = (
     "from safetensors.torch import load_file; model.load_state_dict(load_file({file!r}))"
 )
-FROZEN = "It lacks weights that the script has frozen; if there are any, add strict=False"
+FROZEN = "It lacks frozen and personal weights; if there are any, add strict=False"
 LOAD_MODEL = "import gossipd; model = gossipd.load({file!r})"
 
 
@@ -86,7 +86,8 @@ def add_commands(commands: Commands) -> None:
     which = export.add_mutually_exclusive_group()
     which.add_argument(
         "--best", action="store_true",
-        help="not the last model, but the best one, if this peer has enough records to choose",
+        help="not the last model, but the best one: by all owners' records if the script has"
+        " `best`, or else by this peer's",
     )  # fmt: skip
     which.add_argument(
         "--last-complete",
@@ -195,6 +196,8 @@ def _write_model(target: Target, arguments: Arguments) -> None:
         present(lambda: export_own(target, file, arguments.own), plain, arguments, doing="training")
     else:
         present(ask, plain, arguments, doing="exporting")
+    if arguments.best and not arguments.json and (choice := _scripts_choice(file)):
+        print(f"gossipctl: {printable(choice)}", file=sys.stderr)
     if not arguments.json and (advice := _how_to_load(file)):
         print(f"gossipctl: {advice}", file=sys.stderr)
     if not chosen_run(arguments):
@@ -229,6 +232,24 @@ def _check_replaceable(file: Path) -> None:
             " model.safetensors, or add --overwrite"
         )
         raise ControlError(REFUSED, message, {"kind": "bad_path"})
+
+
+def _scripts_choice(file: Path) -> str:
+    """Name the round and the metrics of a script's best model; '' for any other file. Owners
+    compare these, because their files differ in the signature.
+    """
+    if not file.is_file():  # a pipe cannot be read again
+        return ""
+    with suppress(OSError, ValueError, KeyError, TypeError, AttributeError):
+        about = json.loads(read_metadata(file)[EXPORTED])
+        if about["model"]["name"] == "script" and about["which"] == BEST:
+            scores = [
+                f", {name} {metrics.shown(name, value)}"
+                for name, value in about.get("figures", {}).items()
+                if value is not None
+            ]
+            return f"this is the model of round {about['round']}{''.join(scores)}"
+    return ""
 
 
 def _how_to_load(file: Path) -> str:

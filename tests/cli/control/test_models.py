@@ -1,10 +1,13 @@
 """`gossipctl model export` replaces no file of the owner but a model."""
 
+import json
+
 import pytest
 
 from cli import gossipctl
 from cli.control import models
 from cli.control.models import evaluated
+from learner.metadata.model_figures import EXPORTED
 
 MODEL = (2).to_bytes(8, "little") + b"{}"
 
@@ -37,6 +40,19 @@ def test_another_file_is_not_replaced(export, capsys, content, flags):
 )
 def test_a_model_or_an_empty_file_is_replaced(export, content, flags):
     assert export(content, *flags) == (0, MODEL)
+
+
+@pytest.mark.parametrize("which", ["best", "last"])
+def test_the_export_of_a_scripts_best_model_names_its_round(export, monkeypatch, capsys, which):
+    about = {"model": {"name": "script"}, "which": which, "round": 12, "figures": {"dice": 0.8929}}
+    header = json.dumps({"__metadata__": {EXPORTED: json.dumps(about)}}).encode()
+    model = len(header).to_bytes(8, "little") + header
+    monkeypatch.setattr(
+        models, "export_model", lambda _, path, best: {"size": path.write_bytes(model)}
+    )
+    assert export(b"", "--best") == (0, model)
+    is_named = "this is the model of round 12, dice 0.893" in capsys.readouterr().err
+    assert is_named == (which == "best")
 
 
 def test_an_evaluation_shows_its_metrics_beside_the_constant_answer():
