@@ -30,6 +30,8 @@ LINES_POLL_S = 2.0
 BRIEF_WAIT_S = 2.0
 CALL_TIMEOUT_S = 5.0  # short, because the launcher cannot end during a call
 MAX_EVENTS = 5000  # more than a daemon keeps of all frequent kinds
+# The kinds of `train.warning` that the script prints itself, on the same terminal.
+PRINTED_BY_SCRIPT = ("optimizers", "tensors", "best")
 MISSED_EVENTS = "some of the daemon's events may be missing here; its log has all warnings"
 DEPARTURES = ("member.dead", "member.left", "member.revoked")
 ABSENT_STATES = (State.OFF, State.IDLE, State.STOPPED, State.FAILED, State.NO_SCRIPT, State.PAUSED)
@@ -118,8 +120,8 @@ class Watcher:
     def _on_event(self, event: Event) -> None:
         kind = event["kind"]
         data = event["data"]
-        if kind == "train.warning" and data.get("kind") == "optimizers":
-            return  # the script prints this warning itself
+        if kind == "train.warning" and data.get("kind") in PRINTED_BY_SCRIPT:
+            return
         if kind in WARNINGS:
             name = self._name_of(data["peer"]) if "peer" in data else ""
             self._display.warn(warning_of(kind, data, name))

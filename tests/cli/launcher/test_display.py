@@ -129,6 +129,14 @@ def test_a_departure_is_shown_although_the_round_is_repeated_before_the_next_pol
     assert pipe.lines == ["run: bob takes no part after round 1"]
 
 
+@pytest.mark.parametrize("kind", ["optimizers", "tensors", "best", "decline"])
+def test_a_warning_that_the_script_prints_is_not_repeated(kind):
+    pipe = Pipe()
+    warning = ("train.warning", {"kind": kind, "round": 0, "reason": "it differs"})
+    Watcher(Replies([warning]), pipe.display, None).update()
+    assert pipe.lines == (["run: warning: it differs"] if kind == "decline" else [])
+
+
 def test_changing_partners_have_not_joined():
     partners = Partners()
     for number, peer in enumerate(["bob", "carol", "dan"], 1):
