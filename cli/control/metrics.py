@@ -184,7 +184,8 @@ def _script_table(rows: list[StoredRound]) -> str:
     for name in dict.fromkeys(name for values in own for name in values):
         # A cell is empty if the round lacks the metric, and "nan" if its value is None.
         cells = [number(values[name]) or "nan" if name in values else None for values in own]
-        columns.append((name, cells))
+        # Many Lightning modules log a train_loss, which is not the mean of a round.
+        columns.append((f"reported.{name}" if name == TRAIN_LOSS else name, cells))
     columns += [
         (TRAIN_LOSS, [number(row.get("loss")) for row in rows]),
         ("DISTANCE", [number(row["consensus_distance"], 3) for row in rows]),

@@ -1,5 +1,6 @@
 """What the terminal shows of a script's own metrics."""
 
+from cli.control.metrics import _script_table
 from cli.control.script_metrics import final_line, rounds_with_metrics
 
 
@@ -28,3 +29,10 @@ def test_the_final_line_keeps_the_doubts_of_the_table():
     run |= {"missing": "bob is away", "earlier_metrics": {"top1": 3}, "warnings": ["Not saved."]}
     assert final_line(run) == "run 2 (incomplete): top1 71.25 (of an earlier round). Not saved."
     assert final_line(run | {"metrics": {}}) == ""
+
+
+def test_a_reported_train_loss_has_another_title_than_the_rounds_mean():
+    row = {"round": 1, "at": 0, "consensus_distance": None, "round_s": None, "bytes_sent": 0}
+    row |= {"merged": True, "loss": 0.5, "reported": {"train_loss": 0.25}}
+    titles, cells = (line.split() for line in _script_table([row]).splitlines())
+    assert (titles[2:4], cells[2:4]) == (["reported.train_loss", "train_loss"], ["0.25", "0.5"])
