@@ -37,7 +37,7 @@ from learner.lab.liars import Liars
 from learner.lab.rounds import Lockstep
 from learner.lab.run import Outcome, Peers, check_kind, complete, mixing_peers, torch_threads
 from learner.lab.scripts.best import CANDIDATES, choose_best
-from learner.lab.scripts.notes import notes_on
+from learner.lab.scripts.notes import NO_PATIENCE, notes_on
 from learner.lab.scripts.owners import NO_RECORDS, Owners, Proposal, open_owners
 from learner.lab.scripts.script import Script, check_script
 from learner.lab.weights import Weights
@@ -321,6 +321,8 @@ def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federat
             outcome.main = best[1:] if chosen.metrics else outcome.main
             outcome.notes += chosen.notes
     training = outcome.job.training
+    if training.patience:
+        outcome.notes.append(NO_PATIENCE)
     run_steps = training.rounds * training.local_steps
     outcome.notes += notes_on(trainers, kind=outcome.kind, run_steps=run_steps)
     outcome.warning = "; ".join(outcome.notes)

@@ -29,6 +29,7 @@ OWN_PARTS = (
     " favours `alone`, which never meets the others' data. For a fair comparison, let all clients"
     " evaluate on one test set"
 )
+NO_PATIENCE = "training.patience has no effect in a simulation: all rounds are trained"
 CUT_SHORT = "the run has the first owner's `steps`, and other owners plan more"
 
 

@@ -28,3 +28,12 @@ def test_the_figures_are_of_the_best_model_by_the_weighted_mean(tmp_path, kind, 
     assert outcome.metrics == {"loss": pytest.approx(loss, abs=1e-3)}
     assert ("gossipd's best model is that of round 8" in outcome.notes) == (kind == "gossip")
     assert "order differs between the owners at the start, and will stay" in outcome.warning
+
+
+def test_a_simulation_says_that_it_does_not_stop_early(tmp_path):
+    (tmp_path / "train.py").write_text(SCRIPT)
+    table = {"model": {"name": "script"}, "partition": {"parts": 2}, "training": {"patience": 2}}
+    job = job_from_table(table, source="test")
+    outcome = run_script(Script("train.py", directory=str(tmp_path)), job, evaluations=1)
+    assert outcome.steps == [200, 200]
+    assert "training.patience has no effect in a simulation" in outcome.warning
