@@ -19,7 +19,9 @@ class Standardize(nn.Module):
         self.register_buffer("square", torch.ones(features))
 
     def forward(self, x):
-        return (x - self.mean) / (self.square - self.mean**2).clamp_min(1e-6).sqrt()
+        variance = self.square - self.mean**2
+        varies = variance > 1e-5 * self.square  # a constant feature is not scaled
+        return (x - self.mean) / variance.where(varies, 1).sqrt()
 
 
 def inputs_of(owner):

@@ -1,5 +1,6 @@
 """Owners standardize their inputs by the statistics of all their records."""
 
+import inspect
 import json
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from gossipd.system import shell
 from learner.job.reading import job_from_table
 from learner.lab import Script, run_script
 from tests.system import scaled_script
+from tests.system.documents import PAGES
 from tests.system.waiting import wait_until
 
 pytestmark = pytest.mark.posix
@@ -57,6 +59,17 @@ def test_the_recipe_survives_a_killed_script_and_a_second_experiment(network, mo
             assert json.loads(file.read_text()) == pooled()
     assert not (folder / "kill-1").exists()
     assert "order differs between this script and alice" in (folder / "bob/script.log").read_text()
+
+
+def test_the_recipe_scales_small_features_and_leaves_constant_ones():
+    layer = scaled_script.Standardize(3)
+    assert inspect.getsource(type(layer).forward) in PAGES["guide/one-machine.md"].read_text(
+        "utf-8"
+    )
+    x = torch.tensor([[0, 7.3, -1e-5], [0, 7.3, 1e-5]])
+    layer.mean.copy_(x.mean(0))
+    layer.square.copy_(x.square().mean(0))
+    assert layer(torch.tensor([1, 8.3, 1e-5])).tolist() == pytest.approx([1, 1, 1])
 
 
 def test_the_recipe_works_in_a_simulation():
