@@ -83,7 +83,7 @@ class JointChoice:
         self._has_concluded = False
         self._exported: Verdict | None = None  # what the file of the best model has
         self._closed_round = 0  # of the newest candidate that was closed
-        self._round_s = 0.0  # of the last round without an evaluation
+        self._round_s = 0.0  # of the last round with steps and without an evaluation
         self._cost_s = 0.0  # of the last candidate, with the scoring of fetched ones since
         self._has_score = False  # whether the script's last evaluation gave a score
         self._rescored: set[Place] = set()  # the candidates that were scored from their files
@@ -132,7 +132,8 @@ class JointChoice:
             self._own.change(has_ended=False, verdict=None)
             round_s = result.round_s or 0.0
             if (evaluation := result.evaluation) is None:
-                self._round_s = round_s / result.span
+                if result.local_s:  # a replayed exchange has no steps, and takes almost no time
+                    self._round_s = round_s / result.span
                 await self._advance()
                 return
             began = trio.current_time()
@@ -355,6 +356,8 @@ class JointChoice:
         dropped |= {entry.place for entry in held if not self._files.has(entry.sha256)}
         if (newest := tally.newest_closed()) is not None:
             self._closed_round = max(self._closed_round, newest.round)
+        # After a network split, this peer may have gone back to an earlier round.
+        self._closed_round = min(self._closed_round, self._local.progress.position.round)
         # A verdict that was given alone may still be overruled, so its rivals stay until then.
         if self._ballot.verdict is not None and not tally.undecided:
             dropped = {entry.place for entry in held}

@@ -6,7 +6,8 @@ Rules kept here:
 - the script's argument `best` is its owner's consent to show that one metric, of joint models only;
 - the threshold for small cells applies as to a run's final scores (`daemon.job.scripts.scores`);
 - with secure aggregation, the number of records is rounded, as that of the training records is;
-- if the number of records changes, the earlier scores are of other data, and are taken back.
+- if the number of records changes, the earlier scores are of other data, and are taken back;
+- an owner that withdraws from the job takes its ballot back (`daemon.job.posting.withdrawals`).
 """
 
 from __future__ import annotations
@@ -64,7 +65,10 @@ class OwnBallot:
         self.value = replace(self.value, **fields)
 
     def publish(self) -> None:
-        self._notices.publish(BALLOT, self.value, run=self._run, at_once=True)
+        # The run goes on for a moment after a withdrawal.
+        has_withdrawn = self._local.overlay.my_id in self._local.progress.withdrawals
+        shown = None if has_withdrawn else self.value
+        self._notices.publish(BALLOT, shown, run=self._run, at_once=True)
 
     def enter(self, place: Place, scored: CandidateScored) -> bool:
         """Add the answer for a candidate that this peer holds. Returns whether it has a score."""

@@ -29,7 +29,7 @@ from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.run_table import SHOWS_SCORES
-from daemon.job.state.topics import FIGURES, RESULTS, SCORES, WITHDRAWAL
+from daemon.job.state.topics import BALLOT, FIGURES, RESULTS, SCORES, WITHDRAWAL
 from daemon.storage.stale_state import stale_at
 from gossipd.system.files import remove
 from gossipd.system.private import make_private_folder
@@ -166,7 +166,7 @@ class Withdrawals:
         if self._board.withdrawal and self._local.store.get(SHOWS_SCORES):
             self._local.remember({SHOWS_SCORES: ""})
         # A newer notice with an empty text replaces the one that showed something.
-        for topic in (FIGURES.name, RESULTS.name, SCORES.name):
+        for topic in (FIGURES.name, RESULTS.name, SCORES.name, BALLOT.name):
             shown = notices.own(topic)
             if shown is not None and shown.text:
                 notices.send(notices.signed(topic, "", run=shown.run), at_once=True)
