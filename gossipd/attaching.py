@@ -337,9 +337,8 @@ class _Script:
         # `shared` and `personal` tensors change, so they do not count as frozen.
         changing = trained.declared.shared() | trained.declared.personal()
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
-        optional_properties = optional_properties_of(model, self.tokenizer)
-        if trained.personal_in_model():  # a personal head may have its owner's own classes
-            optional_properties.pop("id2label", None)
+        personal = trained.declared.personal().values()
+        optional_properties = optional_properties_of(model, self.tokenizer, personal)
         return Hello(
             pid=os.getpid(),
             processes=self.ranks.count,

@@ -57,11 +57,25 @@ def frozen_hashes_of(model: Any, ranks: Ranks, excluded: Iterable[int] = ()) -> 
     ]
 
 
-def optional_properties_of(model: Any, tokenizer: Any) -> dict[str, list[str]]:
+def optional_properties_of(
+    model: Any, tokenizer: Any, personal: Iterable[torch.Tensor] = ()
+) -> dict[str, list[str]]:
     """Return the labels, vocabulary and adapter settings of a Hugging Face model as properties.
     They are optional: only peers that both have one compare it.
+
+    The labels are left out if the head is among the `personal` tensors, because each owner may then
+    have classes of its own.
     """
-    return {name: _shortened(strings) for name, strings in meaning_of(model, tokenizer).items()}
+    meaning = meaning_of(model, tokenizer)
+    labels = meaning.get("id2label")
+    if labels and any(_is_head(tensor, len(labels)) for tensor in personal):
+        del meaning["id2label"]
+    return {name: _shortened(strings) for name, strings in meaning.items()}
+
+
+def _is_head(weight: torch.Tensor, classes: int) -> bool:
+    """Whether a weight has a row for each class. A detector has one more, for "no object"."""
+    return weight.ndim >= 2 and weight.shape[0] in (classes, classes + 1)
 
 
 def _replaced_by_peft(model: Any) -> set[int]:

@@ -1,6 +1,7 @@
 """Personal parts of a model stay with their owner, and shared constants become the run's."""
 
 import math
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -72,6 +73,19 @@ def test_a_personal_head_is_neither_mixed_nor_corrected_nor_exported(learner, tr
     assert model.body.bias[0] != -0.75
     exported = {"body.weight", "body.bias", "order", "bn1.num_batches_tracked"}
     assert load_file(tmp_path / "model").keys() == exported
+
+
+@pytest.mark.parametrize(
+    ("personal", "are_compared"), [("head.*", False), ("*.bn*", True), ("body.*", True)]
+)
+def test_only_a_personal_head_may_have_its_own_labels(learner, script, personal, are_compared):
+    model = Net(classes=2)
+    model.config = SimpleNamespace(id2label={0: "cat", 1: "dog"})
+    running = script(model, personal=personal)
+    ready = learner.configure()
+    learner.finish()
+    running.ended()
+    assert bool(ready.meaning) == are_compared
 
 
 def test_a_personal_layer_may_be_unfrozen_later():
