@@ -5,9 +5,12 @@ publishes its hashes on the topic UNTRAINED. That is the leader, or the member w
 the leader has no script. Every other member announces only the names that differ.
 
 Rules kept here:
-- the reference publishes once in a run, because a restarted script may have loaded a checkpoint;
-- a tensor may be computed from an owner's records, as class weights are. So in a private job, the
-  reference publishes only the hashes of tensors that it sends anyway, and the others nothing;
+- the first hashes of a run stay its reference. A leader that comes later does not replace them,
+  because the run has not begun from its values;
+- a tensor may be computed from an owner's records, as class weights are, and the hash of a small
+  one gives its values away. So in a job that hides more than usual (`_why_hidden`), the reference
+  publishes only the hashes of tensors that it sends anyway, and the others nothing;
+- a script that resumes may have loaded a checkpoint, so its exchanged buffers are not compared;
 - a difference is a warning, not a refusal: earlier releases have trained such scripts.
 """
 
@@ -23,10 +26,11 @@ from gossipd.printable import printable
 from gossipd.script.model.frozen import TensorHash
 from gossipd.script.model.names import short_list
 from gossipd.script.model.untrained import differing, explain
+from learner.job.settings import Job
 from learner.protocol.messages import ScriptTold, TellScript
 
 UNTRAINED_SINCE = 25  # the protocol version from which peers compare these tensors
-NOT_COMPARED = "gossipd does not compare {} between the owners, because {}"
+NOT_COMPARED = "gossipd does not compare {} between the owners, because {}. Check them yourselves"
 
 
 class UntrainedCheck:
@@ -39,7 +43,9 @@ class UntrainedCheck:
         self._learner = learner
         self._notices = notices
         self._run = posted.run
-        self._is_private = posted.job.privacy.active
+        self._why_hidden = _why_hidden(posted.job)
+        self._script_hashes: tuple[str, ...] = ()  # as the current script has given them
+        self._hashes: tuple[str, ...] = ()  # those of them that are compared
         self._compared: object = None  # the inputs of the last comparison
         self._said: set[str] = set()  # the warnings that the current script has got
 
@@ -58,6 +64,7 @@ class UntrainedCheck:
         if inputs == self._compared:
             return
         self._compared = inputs
+        self._take_hashes(script)
         self._publish_hashes(script, leader)
         for warning in [*self._differences(script, leader), *self._gaps(script)]:
             if warning not in self._said:
@@ -68,6 +75,17 @@ class UntrainedCheck:
                 )
                 await self._learner.call(TellScript("say", warning), ScriptTold)
 
+    def _take_hashes(self, script: ScriptTold) -> None:
+        if script.untrained_hashes == self._script_hashes:
+            return
+        self._script_hashes = script.untrained_hashes
+        tally = self._local.contribution.tally
+        resumes = tally is not None and tally.rounds > 0
+        skipped = script.buffers if resumes else ()
+        self._hashes = tuple(
+            text for text in script.untrained_hashes if TensorHash.parse(text).name not in skipped
+        )
+
     def _references(self) -> dict[str, tuple[str, ...]]:
         notices = self._notices.read(UNTRAINED, self._run)
         return {peer: notice.hashes for peer, notice in notices.items() if notice.hashes}
@@ -75,15 +93,14 @@ class UntrainedCheck:
     def _publish_hashes(self, script: ScriptTold, leader: str) -> None:
         local = self._local
         me = local.overlay.my_id
-        references = self._references()
         with_script = (local.trainers.live_others() - local.members.left_out) | {me}
-        stands_in = not references and leader not in with_script and me == min(with_script)
-        if me in references or not (me == leader or stands_in):
+        stands_in = leader not in with_script and me == min(with_script)
+        if self._references() or not (me == leader or stands_in):
             return
         hashes = tuple(
             text
-            for text in script.untrained_hashes
-            if not self._is_private or TensorHash.parse(text).name in script.buffers
+            for text in self._hashes
+            if not self._why_hidden or TensorHash.parse(text).name in script.buffers
         )
         if hashes:
             self._notices.publish(UNTRAINED, Untrained(hashes), run=self._run, at_once=True)
@@ -96,8 +113,8 @@ class UntrainedCheck:
         reference = leader if leader in references else min(references)
         donor = "this script" if reference == me else local.name_of(reference)
         if reference != me:
-            names = differing(script.untrained_hashes, references[reference])
-            if not self._is_private:
+            names = differing(self._hashes, references[reference])
+            if not self._why_hidden:
                 notice = Untrained(differing=tuple(names)) if names else None
                 self._notices.publish(UNTRAINED, notice, run=self._run, at_once=True)
             return explain(names, script.buffers, f"between this script and {donor}", donor)
@@ -122,10 +139,20 @@ class UntrainedCheck:
             if local.overlay.version_of(peer) < UNTRAINED_SINCE
         ]
         if older:
-            cause = f"the gossipd of {local.names_of(older)} is older. Check them yourselves"
+            cause = f"the gossipd of {local.names_of(older)} is older"
             return [NOT_COMPARED.format(short_list(names), cause)]
         unsent = [name for name in names if name not in script.buffers]
-        if self._is_private and unsent:
-            cause = "the job is private. Check them yourselves"
-            return [NOT_COMPARED.format(short_list(unsent), cause)]
+        if self._why_hidden and unsent:
+            return [NOT_COMPARED.format(short_list(unsent), self._why_hidden)]
         return []
+
+
+def _why_hidden(job: Job) -> str:
+    """Say why nothing may leave a peer about a tensor that it does not send; '' if a hash may."""
+    if job.privacy.active:
+        return "the job is private"
+    if job.privacy.secure_aggregation:
+        return "the job has secure aggregation"
+    if job.model.buffers == "keep":
+        return "the job keeps all buffers with their owners (model.buffers)"
+    return ""
