@@ -25,7 +25,7 @@ from daemon.job.state.topics import UNTRAINED
 from gossipd.printable import printable
 from gossipd.script.model.frozen import TensorHash
 from gossipd.script.model.names import short_list
-from gossipd.script.model.untrained import differing, explain
+from gossipd.script.model.untrained import differing, explain, is_exchanged
 from learner.job.settings import Job
 from learner.protocol.messages import ScriptTold, TellScript
 
@@ -83,7 +83,9 @@ class UntrainedCheck:
         resumes = tally is not None and tally.rounds > 0
         skipped = script.buffers if resumes else ()
         self._hashes = tuple(
-            text for text in script.untrained_hashes if TensorHash.parse(text).name not in skipped
+            text
+            for text in script.untrained_hashes
+            if not is_exchanged(TensorHash.parse(text).name, skipped)
         )
 
     def _references(self) -> dict[str, tuple[str, ...]]:
@@ -100,7 +102,7 @@ class UntrainedCheck:
         hashes = tuple(
             text
             for text in self._hashes
-            if not self._why_hidden or TensorHash.parse(text).name in script.buffers
+            if not self._why_hidden or is_exchanged(TensorHash.parse(text).name, script.buffers)
         )
         if hashes:
             self._notices.publish(UNTRAINED, Untrained(hashes), run=self._run, at_once=True)
@@ -141,7 +143,7 @@ class UntrainedCheck:
         if older:
             cause = f"the gossipd of {local.names_of(older)} is older"
             return [NOT_COMPARED.format(short_list(names), cause)]
-        unsent = [name for name in names if name not in script.buffers]
+        unsent = [name for name in names if not is_exchanged(name, script.buffers)]
         if self._why_hidden and unsent:
             return [NOT_COMPARED.format(short_list(unsent), self._why_hidden)]
         return []

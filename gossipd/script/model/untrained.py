@@ -8,6 +8,9 @@ declared the tensor `shared` or `personal`.
 BatchNorm's statistics are left out, because training replaces them. Frozen parameters are left out
 too: a difference in them is refused (`gossipd.script.model.frozen`).
 
+With several models, a tensor is named "model:name" here. Its exchanged name is "model.name", and
+a declaration has only "name".
+
 Only `untrained_hashes` needs torch. The daemon and the laboratory compare its results.
 """
 
@@ -16,8 +19,8 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
-from collections.abc import Container, Iterator, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Container, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from gossipd.script.model.declarations import metric_ids, named_tensors
 from gossipd.script.model.frozen import DIGITS, MAX_NAME_LENGTH, TensorHash, hash_tensor
@@ -57,24 +60,29 @@ def untrained_hashes(trained: TrainedModel) -> tuple[str, ...]:
 def _untrained(trained: TrainedModel) -> Iterator[tuple[str, Tensor]]:
     if not trained.modules:  # all tensors of a dictionary are trained
         return
-    exchanged_names = {
-        id(tensor): name
-        for (name, _), tensor in zip(
-            [*trained.weights.parameters, *trained.weights.buffers],
-            trained.exchanged(),
-            strict=True,
-        )
-    }
     skipped = {*map(id, trained.parameters().values()), *trained.declared.personal()}
-    skipped |= trained.declared.shared().keys() & exchanged_names.keys()
-    for module in trained.modules:
+    skipped |= trained.declared.shared().keys() & set(map(id, trained.exchanged()))
+    for prefix, module in _with_prefixes(trained.declared.model):
         skipped |= metric_ids(module)
         for name, tensor in named_tensors(module):
             # A shard of a DTensor differs between scripts that have other numbers of processes.
             is_whole = is_ordinary(tensor) and not (tensor.is_meta or hasattr(tensor, "to_local"))
             if is_whole and id(tensor) not in skipped and not name.endswith(STATISTICS):
                 skipped.add(id(tensor))
-                yield exchanged_names.get(id(tensor), name), tensor
+                yield prefix + name, tensor
+
+
+def _with_prefixes(model: Any) -> list[tuple[str, Any]]:
+    if isinstance(model, Mapping):
+        return [(f"{key}:", module) for key, module in model.items()]
+    if isinstance(model, list | tuple):
+        return [(f"{number}:", module) for number, module in enumerate(model)]
+    return [("", model)]
+
+
+def is_exchanged(name: str, buffers: Container[str]) -> bool:
+    """Whether the tensor with this name in its hash is one of the exchanged `buffers`."""
+    return name.replace(":", ".") in buffers
 
 
 def differing(here: Sequence[str], there: Sequence[str]) -> list[str]:
@@ -96,8 +104,8 @@ def _by_name(hashes: Sequence[str]) -> dict[str, TensorHash]:
 def explain(names: Sequence[str], exchanged: Container[str], where: str, donor: str) -> list[str]:
     """Say what happens to the tensors that differ, and what to do. `exchanged` names the buffers
     that peers exchange. `where` completes "the tensor differs", and `donor` has the first model."""
-    replaced = [name for name in names if name in exchanged]
-    kept = [name for name in names if name not in exchanged]
+    replaced = [name for name in names if is_exchanged(name, exchanged)]
+    kept = [name for name in names if name not in replaced]
     return [
         text.format(
             names=f"{short_list(group)} {'differs' if len(group) == 1 else 'differ'}",
@@ -112,6 +120,12 @@ def explain(names: Sequence[str], exchanged: Container[str], where: str, donor: 
 
 def _patterns(names: Sequence[str]) -> list[str]:
     """Return the names of a few tensors, and patterns with the endings of many."""
-    if len(names) <= MAX_LISTED:
-        return list(names)
-    return list(dict.fromkeys(f"*{name.rpartition('.')[2]}" for name in names if name != FURTHER))
+    patterns = []
+    for name in names:
+        declared = name.rpartition(":")[2]
+        layer, _, ending = declared.rpartition(".")
+        # A pattern for a loss's "weight" would also match the weights of all layers.
+        is_abridged = len(names) > MAX_LISTED and layer and ending not in ("weight", "bias")
+        if name != FURTHER:
+            patterns.append(f"*.{ending}" if is_abridged else declared)
+    return list(dict.fromkeys(patterns))

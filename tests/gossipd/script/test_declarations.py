@@ -1,6 +1,8 @@
 """Personal parts of a model stay with their owner, and shared constants become the run's."""
 
+import json
 import math
+import re
 from types import SimpleNamespace
 
 import pytest
@@ -178,3 +180,27 @@ def test_each_difference_is_told_with_its_fate_and_both_remedies():
     for remedy in ("shared", "personal"):
         assert f'{remedy}=["loss.weight"]' in replaced
         assert f'{remedy}=["order"]' in kept
+
+
+def advised_patterns(first, second):
+    trained = TrainedModel(first, Ranks())
+    buffers = [name for name, _ in trained.weights.buffers]
+    warnings = explain(differences(first, second), buffers, "here", "anna")
+    assert "criterion.weight" in warnings[0]
+    assert "anna replace" in warnings[0]
+    lists = (re.search(r"personal=(\[.*?\])", warning)[1] for warning in warnings)
+    return [pattern for text in lists for pattern in json.loads(text)]
+
+
+@pytest.mark.parametrize("together", [list, lambda nets: dict(zip("ab", nets, strict=True))])
+def test_the_remedy_works_for_several_models(together):
+    first, second = together([Net(), Net()]), together([Net(seed=1), Net()])
+    assert len(differences(first, second)) == 4
+    assert differences(first, second, personal=advised_patterns(first, second)) == []
+
+
+def test_the_remedy_for_many_class_weights_makes_no_layer_personal():
+    first, second = (nn.Sequential(*(Net(seed=seed) for _ in range(5))) for seed in (0, 1))
+    patterns = advised_patterns(first, second)
+    assert differences(first, second, personal=patterns) == []
+    assert "0.body.weight" in exchanged_names(first, personal=patterns)
