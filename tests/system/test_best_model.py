@@ -144,6 +144,25 @@ def test_a_plan_with_long_turns_keeps_the_choice_and_shared_integers(owners):
     assert sorted(load_file(owners.folder / "bob.safetensors")["order"]) == [*range(1000)]
 
 
+def test_an_owner_that_is_killed_under_a_plan_returns_to_the_same_choice(owners):
+    plan = "plan = {bits = 4, rounds = 3, overlap = 1}"
+    (hold := owners.folder / "hold-26").touch()
+    (start := owners.folder / "hold-2").touch()
+    owners.found("rounds = 120\nmin_peers = 2\nevaluate_every = 5", top=plan)
+    alice, carol = owners.peers["alice"], owners.peers["carol"]
+    wait_until(lambda: carol.call("train.status")["state"] == "training", LIMIT_S, "carol")
+    (owners.folder / "kill-carol").write_text(json.dumps({"round": 8, "pid": carol.process.pid}))
+    start.unlink()
+    assert carol.process.wait(LIMIT_S) == -signal.SIGKILL
+    wait_until(lambda: alice.call("train.status")["round"] >= 21, LIMIT_S, "round 21")
+    carol = owners.start("carol")
+    wait_until(lambda: carol.call("train.status")["state"] == "bootstrapping", LIMIT_S, "carol")
+    hold.unlink()
+    choices = [(owners.loaded(name)["round"], owners.loaded(name)["owners"]) for name in RECORDS]
+    assert choices == [(choices[0][0], [*RECORDS])] * 3
+    assert owners.exported("alice") == owners.exported("bob") == owners.exported("carol")
+
+
 def test_an_owner_that_comes_after_the_end_gets_the_same_model(owners):
     owners.found("rounds = 12\nmin_peers = 2\nevaluate_every = 1", partners=["bob"])
     assert owners.loaded("alice")["round"] == owners.loaded("bob")["round"] == 7
