@@ -10,6 +10,7 @@ the CPU, as long as its process lives.
 from __future__ import annotations
 
 import contextlib
+import math
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -80,6 +81,7 @@ class Candidates:
         self.best: BestModel | None = None
         self._trained = trained
         self._personal: dict[str, list[ExactCopy]] = {}  # by the candidate's key
+        self._first_round = math.inf  # of the first candidate that this script has trained
         self._best_key = ""
         self._best_vector: memoryview | None = None  # None in all processes but the first
         self._has_buffers = False
@@ -88,14 +90,18 @@ class Candidates:
         """Copy the personal tensors for a new candidate. Drop all other copies but the `kept`."""
         self._personal = {old: copies for old, copies in self._personal.items() if old in kept}
         self._personal[key] = ExactCopy.of_all(self._personal_tensors())
+        self._first_round = min(self._first_round, _round_of(key))
 
     @contextlib.contextmanager
     def showing_personal(self, key: str) -> Iterator[None]:
-        """Load a candidate's personal tensors for this block. A candidate from before this script
-        gets the current ones."""
+        """Load a candidate's personal tensors for this block. One without any gets the current
+        ones. It keeps them unless it is older than this script, whose own may still be untrained.
+        """
         tensors = self._personal_tensors()
         current = ExactCopy.of_all(tensors)
-        _write(self._personal.setdefault(key, current), tensors)
+        if _round_of(key) >= self._first_round:
+            self._personal.setdefault(key, current)
+        _write(self._personal.get(key, current), tensors)
         try:
             yield
         finally:
@@ -123,6 +129,11 @@ class Candidates:
     def _personal_tensors(self) -> list[Any]:
         personal = self._trained.declared.personal().values()
         return [tensor for tensor in personal if hasattr(tensor, "detach")]  # not other arrays
+
+
+def _round_of(key: str) -> int:
+    """A key is a round's number, which a word may follow."""
+    return int(key.partition(" ")[0])
 
 
 def _write(copies: Sequence[ExactCopy], tensors: Sequence[Any]) -> None:

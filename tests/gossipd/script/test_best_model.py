@@ -7,8 +7,10 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.script.metrics.best_model import signed_metric
+from gossipd.script.metrics.best_model import Candidates, signed_metric
 from gossipd.script.metrics.evaluations import Evaluations
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.processes.ranks import Ranks
 from gossipd.script.transport.handshake import Hello
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
@@ -102,6 +104,21 @@ def test_an_earlier_candidate_is_scored_and_loaded_with_its_personal_tensors(
     assert (model["w"][0], model["own"][0]) == (1, -4)
     assert peer.load_best() == gossipd.BestModel(1, "sum", 2.0, ("ann",))
     assert (model["w"][0], model["own"][0]) == (4, -2)
+
+
+@pytest.mark.parametrize(("round", "head"), [(7, 9.0), (30, 1.0)])
+def test_a_joiners_untrained_head_does_not_return_with_an_earlier_model(capsys, round, head):
+    model = {"w": torch.zeros(1), "head": torch.ones(1)}
+    candidates = Candidates(TrainedModel(model, Ranks(), personal="head"))
+    candidates.keep("25", ())
+    with candidates.showing_personal(str(round)):
+        pass
+    model["head"].fill_(9.0)
+    best = gossipd.BestModel(round, "loss", 1.0, ("ann",))
+    candidates.take_best(best, str(round), memoryview(bytearray(4)), has_buffers=True)
+    candidates.load_best()
+    assert model["head"].item() == head
+    assert ("has started after round" in capsys.readouterr().err) == (round < 25)
 
 
 def test_a_model_that_was_mixed_with_nobody_is_no_candidate(learner, script):
