@@ -108,6 +108,13 @@ def cores() -> int:
     return usable_cores()
 
 
+def machine_ticks() -> tuple[int, int]:
+    """The clock ticks of all cores so far: those in use, and all."""
+    # proc_stat(5): user, nice, system, idle, iowait, irq, softirq, steal.
+    ticks = [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
+    return sum(ticks) - ticks[3] - ticks[4], sum(ticks)
+
+
 def machine() -> dict[str, Any]:
     """What the results depend on: cores, Python, kernel, and the load by other processes."""
     return {

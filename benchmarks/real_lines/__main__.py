@@ -10,11 +10,20 @@ pads each step to 100 ms. One float32 model takes 32 steps to upload and 8 to do
 has 1 Mbit/s up. With four owners, control messages take about 6 kbit/s without their headers. That
 is 0.6 % of a line, and 3 % of a slow one. The table has this figure for each run.
 
-    case                                             behind the same job on loopback
-    four       four owners                           2 points, or 3 % of the loss
-    eight      eight owners                          3 points, or 4 %
-    one-slow   four, one line five times slower      4 points
-    all-slow   four, all lines five times slower     4 points
+    case                                             bounds
+    two         two owners, with half of the records
+    four        four owners                          2 points, or 3 % of the loss, behind loopback
+    eight       eight owners                         3 points, or 4 %, behind loopback
+    sixteen     sixteen owners                       60 % in steps; 7 bits a weight and exchange
+    thirty-two  in the laboratory, computed times    5 points behind `four`, when that has ended
+    secure      four, with secure aggregation        35 % in steps
+    drops       four; one link drops nine times      2 points behind `four`, when that has ended;
+                for 2.5 s (needs `iptables`)         each owner takes part in 90 % of the rounds
+    one-slow    four, one line five times slower     4 points behind loopback
+    all-slow    four, all lines five times slower    4 points behind loopback
+
+In no case may a daemon suspect a member. Each case must also be ahead of `fedavg`: FedAvg with
+computed times, which gets the time of gossipd's run, once for each round length.
 
 Time counts from the first step of any owner to the final model. The scripts measure it themselves,
 and gossipd's work in the optimizer's hooks is not part of a step. Shares and scores are those of
@@ -22,7 +31,8 @@ the worst owner.
 
 The case `four` also runs in two other ways:
 
-    0.6.0    from the git history
+    0.7.0    from the git history. gossipd may need a tenth more time than it, to come within one
+             point, or 1 % of the loss, of its final score
     flower   FedAvg, once for each round length, without TLS. The server's line is unlimited, and
              the time ends when the server has the final model
 
@@ -49,19 +59,21 @@ from benchmarks.real_lines.lines import MIN_MBIT, upload_mbit
 from benchmarks.real_lines.report import print_report
 from benchmarks.real_lines.runs import (
     CASES,
+    FEDAVG,
     FLOWER,
     GOSSIPD,
     RELEASE,
+    ROUND_STEPS,
     WAYS,
+    Figures,
     Run,
     read_results,
     record,
 )
+from benchmarks.real_lines.simulated import fedavg_rounds, simulate_fedavg, simulate_gossipd
 from benchmarks.real_lines.tasks import MODELS
 from benchmarks.real_lines.trial import measure
 from cli.local.daemons import interrupt_on_sigterm
-
-ROUND_STEPS = 10  # of the default job
 
 
 def parse(argv: list[str] | None) -> argparse.Namespace:
@@ -81,6 +93,7 @@ def parse(argv: list[str] | None) -> argparse.Namespace:
     add("--steps", type=int, default=1000)
     add("--release-steps", type=int, metavar="STEPS", help=f"fewer steps for {RELEASE}")
     add("--flower-rounds", nargs="+", type=int, default=[10, 20, 50, 100], metavar="STEPS")
+    add("--fedavg-rounds", nargs="+", type=int, default=[10, 20, 50, 100], metavar="STEPS")
     add("--step-ms", type=float, default=100.0)
     add("--seed", type=int, default=1)
     add("--results", type=Path, metavar="FILE", help="default: a temporary one")
@@ -93,8 +106,10 @@ def parse(argv: list[str] | None) -> argparse.Namespace:
     for steps in (given.steps, given.release_steps):
         if steps <= 0 or steps % ROUND_STEPS:
             parser.error(f"steps must be a positive multiple of {ROUND_STEPS}, not {steps}")
-    if given.step_ms <= 0 or min(given.flower_rounds) <= 0:
-        parser.error("--step-ms and --flower-rounds must be positive")
+    if given.step_ms <= 0 or min(*given.flower_rounds, *given.fedavg_rounds) <= 0:
+        parser.error("--step-ms, --flower-rounds and --fedavg-rounds must be positive")
+    if simulated := [case for case in given.beside if CASES[case].is_simulated]:
+        parser.error(f"--beside needs real daemons, which {simulated[0]} lacks")
     for task in given.tasks:
         mbit = max(upload_mbit(Run(GOSSIPD, "four", task, given.steps, given.step_ms, given.seed)))
         if mbit < MIN_MBIT:
@@ -110,9 +125,10 @@ def plan(given: argparse.Namespace) -> list[Run]:
     runs = []
     for task, case in product(given.tasks, given.cases):
         run = Run(GOSSIPD, case, task, given.steps, given.step_ms, given.seed)
-        if not given.no_loopback:
+        if CASES[case].max_points is not None and not given.no_loopback:
             runs.append(run.reference)
         runs.append(run)
+        runs += [replace(run, way=FEDAVG, round_steps=steps) for steps in given.fedavg_rounds]
         if case in given.beside:
             runs.append(replace(run, way=RELEASE, steps=given.release_steps))
             runs += [replace(run, way=FLOWER, round_steps=steps) for steps in given.flower_rounds]
@@ -120,8 +136,14 @@ def plan(given: argparse.Namespace) -> list[Run]:
 
 
 def is_due(run: Run, file: Path, *, again: bool) -> bool:
-    """Check whether a run must be done. A run on loopback that had a plan is no reference."""
-    figures = read_results(file).get(run)
+    """Check whether a run must be done. A run on loopback that had a plan is no reference.
+    FedAvg needs gossipd's time, and is repeated if that allows another number of rounds."""
+    results = read_results(file)
+    figures = results.get(run)
+    if run.way == FEDAVG:
+        if (own := results.get(run.of_gossipd)) is None:
+            return False
+        return figures is None or figures.steps != fedavg_rounds(run, own.total_s) * run.round_steps
     if figures is None:
         return True
     return figures.has_plan if run.is_reference else again and run.way == GOSSIPD
@@ -147,14 +169,22 @@ def main(argv: list[str] | None = None) -> int:
 def _measure_and_record(run: Run, given: argparse.Namespace, file: Path) -> None:
     title = f"{run.task}, {run.label}"
     data = given.data.resolve()
-    has_curves = run.case in given.beside
-    if given.keep:
+    has_curves = run.case in given.beside or CASES[run.case].max_behind_four is not None
+
+    def measure_in(folder: Path) -> Figures:
+        if CASES[run.case].is_simulated:
+            return simulate_gossipd(run, data, folder)
+        return measure(run, data, folder, has_curves=has_curves)
+
+    if run.way == FEDAVG:
+        figures = simulate_fedavg(run, data, within_s=read_results(file)[run.of_gossipd].total_s)
+    elif given.keep:
         folder = Path(tempfile.mkdtemp(prefix=f"{run.task}-{run.case}-", dir=given.keep)).resolve()
         print(f"{title}: in {folder}", file=sys.stderr, flush=True)
-        figures = measure(run, data, folder, has_curves=has_curves)
+        figures = measure_in(folder)
     else:
         with tempfile.TemporaryDirectory(prefix="gossipd-") as name:
-            figures = measure(run, data, Path(name), has_curves=has_curves)
+            figures = measure_in(Path(name))
     record(file, run, figures)
     summary = f"{figures.total_s:.0f} s, {figures.share:.1%} in steps, score {figures.score}"
     print(f"{title}: {summary}", file=sys.stderr, flush=True)

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import json
 import subprocess
+import threading
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from benchmarks.helpers.namespaces import Host, ip, split_network
@@ -27,6 +29,7 @@ MIN_BURST_FRAMES = 2
 # A probe of the failure detector waits behind a full queue: 0.2 s, and 0.6 s at 0.2 Mbit/s.
 QUEUE_S = 0.2
 MIN_QUEUE_FRAMES = 10
+DROP_S = 2.5
 
 
 def upload_mbit(run: Run) -> list[float]:
@@ -48,6 +51,34 @@ def open_lines(uploads_mbit: Sequence[float]) -> Iterator[tuple[list[Host], Host
             _shape(host.prefix[-1], "eth0", mbit)
             _shape(*network.port_of(host), DOWNLOAD_FACTOR * mbit)
         yield hosts, server
+
+
+@contextmanager
+def dropping_link(first: Host, second: Host, *, drops: int, every_s: float) -> Iterator[None]:
+    """Meanwhile, reset all connections between two hosts for DROP_S, so many times. Needs
+    `iptables`. Raises OSError."""
+    has_ended = threading.Event()
+
+    def change_rules(action: str) -> None:
+        for host, other in ((first, second), (second, first)):
+            rule = ["INPUT", "-s", other.address, "-p", "tcp", "-j", "REJECT"]
+            run_command(*host.prefix, "iptables", action, *rule, "--reject-with", "tcp-reset")
+
+    def drop() -> None:
+        for _ in range(drops):
+            if has_ended.wait(every_s - DROP_S):
+                return
+            change_rules("--append")
+            has_ended.wait(DROP_S)
+            change_rules("--delete")
+
+    with ThreadPoolExecutor(1) as pool:
+        dropping = pool.submit(drop)
+        try:
+            yield
+        finally:
+            has_ended.set()
+        dropping.result()
 
 
 def uploaded_mb(host: Host) -> float:

@@ -6,10 +6,21 @@ import math
 from dataclasses import dataclass, replace
 
 from benchmarks.real_lines.lines import upload_mbit
-from benchmarks.real_lines.runs import CASES, FLOWER, GOSSIPD, Figures, Results, Run
+from benchmarks.real_lines.runs import (
+    CASES,
+    FEDAVG,
+    FLOWER,
+    GOSSIPD,
+    RELEASE,
+    Figures,
+    Results,
+    Run,
+)
 from benchmarks.real_lines.tasks import TASKS, model_bytes
 
 MAX_TIME_RATIO = 1 / 2
+MAX_RELEASE_RATIO = 1.1
+NEAR_SCORE = 1.0  # in points or per cent. Curves are flat at their end, so times to it are noise
 # Longer steps would make the lines quicker in comparison, and the share in steps too good.
 MAX_STEP_FACTOR = 1.1
 # Final scores of Flower that are so close, in points or in per cent of the loss, count as equal.
@@ -23,10 +34,13 @@ COLUMNS = (
     "in steps",
     "score",
     "behind loopback",
+    "bits an exchange",
     "messages, MB",
     "on the line, MB",
     "control, kbit/s",
     "missing messages",
+    "lost links",
+    "cores in use",
 )
 
 
@@ -49,20 +63,32 @@ def behind(task: str, score: float | None, reference: float | None) -> float:
     return reference - score
 
 
-def time_to_reach(task: str, figures: Figures, target: float | None) -> float:
-    """The seconds until each owner has had a model with the `target` score; infinite if never."""
+def time_to_reach(
+    task: str, figures: Figures, target: float | None, *, within: float = 0.0
+) -> float:
+    """The seconds until each owner has had a model that is at most `within` behind the `target`
+    score; infinite if never."""
     return max(
-        min((at for at, score in curve if behind(task, score, target) <= 0), default=math.inf)
+        min((at for at, score in curve if behind(task, score, target) <= within), default=math.inf)
         for curve in figures.curves
     )
 
 
-def flower_beside(run: Run, results: Results) -> Results:
-    """Flower's runs under the same conditions, without those that have diverged."""
+def behind_at_end(task: str, figures: Figures, other: Figures) -> float:
+    """How far the worst owner is behind the final model of the `other` run, when that ends."""
+    gaps = []
+    for curve in figures.curves:
+        scores = [score for at, score in curve if at <= other.total_s]
+        gaps.append(behind(task, scores[-1], other.score) if scores else math.inf)
+    return max(gaps)
+
+
+def runs_beside(run: Run, results: Results, *, way: str) -> Results:
+    """The runs of another way under the same conditions, without those that have diverged."""
     return {
         other: figures
         for other, figures in results.items()
-        if other == replace(run, way=FLOWER, round_steps=other.round_steps)
+        if other == replace(run, way=way, round_steps=other.round_steps)
         and figures.score is not None
     }
 
@@ -92,13 +118,58 @@ def check(run: Run, results: Results) -> list[Check]:
     if run.way != GOSSIPD:
         return checks
 
+    return [*checks, *_own_checks(run, figures), *_comparisons(run, results)]
+
+
+def _own_checks(run: Run, figures: Figures) -> list[Check]:
+    """Check the bounds that need no other run."""
     case = CASES[run.case]
+    checks = []
+    if not case.is_simulated:
+        text = f"members were suspected {figures.suspicions} times, at most 0"
+        checks.append(Check(run, text, not figures.suspicions))
+    if case.min_share is not None:
+        text = f"{figures.share:.1%} of the time in steps, at least {case.min_share:.0%}"
+        checks.append(Check(run, text, figures.share >= case.min_share))
+    if case.max_bits is not None:
+        text = f"{figures.exchange_bits:.2f} bits a weight and exchange, at most {case.max_bits:g}"
+        checks.append(Check(run, text, figures.exchange_bits <= case.max_bits))
+    if (bound := case.min_taking_part) is not None:
+        text = f"each takes part in {figures.taking_part:.0%} of the rounds, at least {bound:.0%}"
+        checks.append(Check(run, text, figures.taking_part >= bound))
+    if figures.lost_links < case.drops:
+        text = f"only {figures.lost_links} links were lost in {case.drops} drops"
+        checks.append(Check(run, text, holds=False))
+    return checks
+
+
+def _comparisons(run: Run, results: Results) -> list[Check]:
+    """Compare one of gossipd's runs with the other runs that there are."""
+    figures = results[run]
+    case = CASES[run.case]
+    unit = _unit(run.task)
+    checks = []
     bound = case.max_loss_percent if TASKS[run.task].scores_loss else case.max_points
     if bound is not None and run.reference in results:
         gap = behind(run.task, figures.score, results[run.reference].score)
-        text = f"{gap:.2f} {_unit(run.task)} behind loopback, at most {bound:g}"
+        text = f"{gap:.2f} {unit} behind loopback, at most {bound:g}"
         checks.append(Check(run, text, gap <= bound))
-    if flower := flower_beside(run, results):
+    if case.max_behind_four is not None and (four := results.get(replace(run, case="four"))):
+        gap = behind_at_end(run.task, figures, four)
+        text = f"{gap:.2f} {unit} behind `four` in equal time, at most {case.max_behind_four:g}"
+        checks.append(Check(run, text, gap <= case.max_behind_four))
+    if fedavg := runs_beside(run, results, way=FEDAVG):
+        gaps = {other: behind(run.task, figures.score, fedavg[other].score) for other in fedavg}
+        best = max(gaps, key=gaps.__getitem__)
+        text = f"{-gaps[best]:.2f} {unit} ahead of FedAvg with {best.round_steps} steps a round"
+        checks.append(Check(run, text, gaps[best] < 0))
+    for release in runs_beside(run, results, way=RELEASE).values():
+        own_s = time_to_reach(run.task, figures, release.score, within=NEAR_SCORE)
+        release_s = time_to_reach(run.task, release, release.score, within=NEAR_SCORE)
+        text = f"is near the final score of {RELEASE} after {own_s:.0f} s, and that after"
+        text += f" {release_s:.0f} s; at most {MAX_RELEASE_RATIO:g} times as late"
+        checks.append(Check(run, text, own_s <= MAX_RELEASE_RATIO * release_s))
+    if flower := runs_beside(run, results, way=FLOWER):
         best = best_of(flower)
         ratio, text = _race(figures, best, flower[best])
         text += f", at most {MAX_TIME_RATIO:.2f}"
@@ -122,7 +193,7 @@ def print_report(results: Results) -> bool:
                     plans = ", ".join(f"{count} × {plan}" for plan, count in counts.items())
                     print(f"- {run.label}, owner {owner}: {plans}")
         for run in runs:
-            for other, figures in flower_beside(run, results).items():
+            for other, figures in runs_beside(run, results, way=FLOWER).items():
                 if run.way == GOSSIPD:
                     print(f"{run.label}: {_race(results[run], other, figures)[1]}")
         print()
@@ -147,23 +218,28 @@ def _row(run: Run, results: Results) -> list[str]:
     is_short = any(other.task == run.task and other.steps > run.steps for other in results)
     rates = [] if run.is_reference else dict.fromkeys(upload_mbit(run))
     score = "diverged" if figures.score is None else f"{figures.score:.4g}"
+    has_daemons = not (run.round_steps or CASES[run.case].is_simulated)
+    is_complete = figures.steps == run.steps or run.way == FEDAVG
     gap = ""
     if not run.is_reference and run.reference in results:
         difference = behind(run.task, figures.score, results[run.reference].score)
         gap = f"{difference:.2f} {_unit(run.task)}"
     return [
         f"{run.label} (a shorter run, only for its share)" if is_short else run.label,
-        str(run.steps) if figures.steps == run.steps else f"{figures.steps} of {run.steps}",
+        str(figures.steps) if is_complete else f"{figures.steps} of {run.steps}",
         ", ".join(f"{mbit:.3g}" for mbit in rates),
         f"{figures.total_s:.1f}",
         f"{figures.step_ms:.0f}",
         "" if run.is_reference else f"{figures.share:.1%}",
         "" if is_short else score,
         gap,
+        f"{figures.exchange_bits:.2f}" if figures.exchange_bits else "",
         f"{max(figures.messages_mb):.2f}" if figures.messages_mb else "",
         f"{max(figures.line_mb):.2f}" if figures.line_mb else "",
-        "" if run.way == FLOWER else f"{figures.control_kbit:.1f}",
-        "" if run.way == FLOWER else str(figures.missing),
+        f"{figures.control_kbit:.1f}" if has_daemons else "",
+        str(figures.missing) if has_daemons else "",
+        str(figures.lost_links) if has_daemons else "",
+        f"{figures.busy:.0%}" if has_daemons else "",
     ]
 
 

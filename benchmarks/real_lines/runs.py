@@ -7,29 +7,42 @@ it. If a run is there twice, the later line counts.
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 GOSSIPD = "gossipd"
-RELEASE = "0.6.0"
+RELEASE = "0.7.0"
 FLOWER = "flower"
-WAYS = (GOSSIPD, RELEASE, FLOWER)
+FEDAVG = "fedavg"
+WAYS = (GOSSIPD, RELEASE, FLOWER, FEDAVG)
+ROUND_STEPS = 10  # of the default job
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """`slowness` has a factor for each owner's line. The bounds are the share of time in steps, and
-    how far the final model may be behind that of loopback: in points of accuracy, or in per cent of
-    the loss."""
+    """The conditions of a run, and its bounds."""
 
-    slowness: tuple[int, ...]
+    slowness: tuple[int, ...]  # a factor for each owner's line
+    # How far the final model may be behind that of loopback: in points, or in per cent of the loss.
     max_points: float | None = None
     max_loss_percent: float | None = None
+    is_simulated: bool = False  # whether it runs in the laboratory, with computed times
+    is_secure: bool = False  # whether the job has secure aggregation
+    drops: int = 0  # how often the link between the first and the last owner drops
+    min_share: float | None = None  # of the time in steps
+    max_bits: float | None = None  # for each weight, in an owner's upload of one exchange
+    min_taking_part: float | None = None  # the share of the rounds, for each owner
+    max_behind_four: float | None = None  # in points or per cent, when the case "four" has ended
 
 
 CASES = {
+    "two": Case((1, 1)),
     "four": Case((1, 1, 1, 1), 2.0, 3.0),
     "eight": Case((1,) * 8, 3.0, 4.0),
+    "sixteen": Case((1,) * 16, min_share=0.6, max_bits=7.0),
+    "thirty-two": Case((1,) * 32, is_simulated=True, max_behind_four=5.0),
+    "secure": Case((1, 1, 1, 1), is_secure=True, min_share=0.35),
+    "drops": Case((1, 1, 1, 1), drops=9, min_taking_part=0.9, max_behind_four=2.0),
     "one-slow": Case((1, 1, 1, 5), 4.0),
     "all-slow": Case((5, 5, 5, 5), 4.0),
 }
@@ -37,8 +50,8 @@ CASES = {
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One training. Without `step_ms`, it runs on loopback and does not sleep. Only Flower has
-    `round_steps`."""
+    """One training. Without `step_ms`, it runs on loopback and does not sleep. Only Flower and
+    FedAvg have `round_steps`. FedAvg has the time in which gossipd has taken `steps`."""
 
     way: str
     case: str
@@ -66,12 +79,18 @@ class Run:
         return Run(GOSSIPD, case, self.task, self.steps, 0.0, self.seed)
 
     @property
+    def of_gossipd(self) -> Run:
+        """gossipd's run under the same conditions."""
+        return replace(self, way=GOSSIPD, round_steps=0)
+
+    @property
     def label(self) -> str:
         """Its name in the output, without the task."""
         if self.is_reference:
             return f"{self.case}, loopback"
-        if self.way == FLOWER:
-            return f"{self.case}, Flower, {self.round_steps} steps a round"
+        if self.round_steps:
+            name = "Flower" if self.way == FLOWER else "FedAvg"
+            return f"{self.case}, {name}, {self.round_steps} steps a round"
         return f"{self.case}, {self.way}"
 
 
@@ -91,6 +110,12 @@ class Figures:
     control_kbit: float = 0.0  # a second, since the start of the daemon that sends most
     plans: list[dict[str, int]] = field(default_factory=list)  # each owner's exchanges by plan
     missing: int = 0  # messages without which an owner has ended a round
+    # An owner's upload in its median exchange, for each weight; of the owner that uploads most.
+    exchange_bits: float = 0.0
+    taking_part: float = 1.0  # the share of the rounds in which the worst owner was mixed
+    lost_links: int = 0  # from the first step on, counted at both ends
+    suspicions: int = 0  # how often any daemon has held a member to be suspect or dead
+    busy: float = 0.0  # the share of the machine's CPU time that was in use, also by other work
 
     @property
     def has_plan(self) -> bool:

@@ -15,7 +15,7 @@ from pathlib import Path
 from torch import Tensor, nn
 
 from benchmarks.quality import tasks as narrow
-from benchmarks.quality.records import BANK_OWNERS, pictures
+from benchmarks.quality.records import BANK_OWNERS, Records, pictures
 from benchmarks.quality.tasks import Script
 from benchmarks.real_lines.runs import Run
 
@@ -37,11 +37,14 @@ TASKS = {name: replace(narrow.TASKS[name], model=model) for name, model in MODEL
 TASKS["disjoint"] = replace(TASKS["disjoint"], load=partial(pictures, classes=1, side=28))
 
 
+def records_of(run: Run, data: Path) -> Records:
+    """Load the records, with a part for each owner. Fewer than four owners leave parts unused."""
+    return TASKS[run.task].load(data, max(run.owners, BANK_OWNERS), run.seed)
+
+
 def script_of(run: Run, data: Path, owner: int) -> Script:
     """Build an owner's script."""
-    task = TASKS[run.task]
-    records = task.load(data, max(run.owners, BANK_OWNERS), run.seed)
-    return Script(task, records, owner, steps=run.steps, seed=run.seed)
+    return Script(TASKS[run.task], records_of(run, data), owner, steps=run.steps, seed=run.seed)
 
 
 def weights_of(model: nn.Module) -> list[Tensor]:

@@ -9,20 +9,28 @@ import json
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from statistics import mean
+from statistics import mean, median
 from typing import Any
 
 from benchmarks.helpers.namespaces import Host
+from benchmarks.helpers.processes import machine_ticks
 from benchmarks.helpers.round_costs import with_program
 from benchmarks.quality.__main__ import RELEASE_COMMIT, ROOT
-from benchmarks.real_lines.lines import UPLOAD_STEPS, open_lines, upload_mbit, uploaded_mb
+from benchmarks.real_lines.lines import (
+    UPLOAD_STEPS,
+    dropping_link,
+    open_lines,
+    upload_mbit,
+    uploaded_mb,
+)
 from benchmarks.real_lines.programs import START, Setup
-from benchmarks.real_lines.runs import CASES, FLOWER, RELEASE, Figures, Run
-from benchmarks.real_lines.tasks import TASKS, load_weights, script_of
+from benchmarks.real_lines.runs import CASES, FLOWER, RELEASE, ROUND_STEPS, Figures, Run
+from benchmarks.real_lines.tasks import TASKS, load_weights, model_bytes, script_of
 from benchmarks.real_lines.timing import Trace
 from benchmarks.rounds.flower import OFFLINE
 from cli.local.daemons import (
@@ -39,6 +47,7 @@ from learner.lab.run import torch_threads
 PORT = 7400  # each host has its own namespace, so it is always free
 START_S = 600.0  # for many processes that import PyTorch at the same time
 POLL_S = 0.5
+MAX_EVENTS = 5000
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,29 +74,52 @@ def measure(run: Run, data: Path, folder: Path, *, has_curves: bool = True) -> F
 
 
 def _measure_gossipd(run: Run, data: Path, folder: Path, *, has_curves: bool) -> Figures:
-    source = _unpack_release(folder / "release") if run.way == RELEASE else ROOT
+    case = CASES[run.case]
+    source = unpack_release(folder / "release") if run.way == RELEASE else ROOT
     with ExitStack() as stack:
         if run.is_reference:
             hosts = [Host("127.0.0.1", ())] * run.owners
         else:
             hosts, _ = stack.enter_context(open_lines(upload_mbit(run)))
-        peers = _start_daemons(stack, hosts, source, folder)
+        peers = _start_daemons(stack, hosts, source, folder, is_secure=case.is_secure)
         programs = []
         for owner, (host, peer) in enumerate(zip(hosts, peers, strict=True)):
             prefix = [*host.prefix, *with_program(source), f"GOSSIPD_DATA_DIR={peer.data_dir}"]
             prefix.append(f"PYTHONPATH={source}{os.pathsep}{ROOT}")  # ROOT for the benchmark
             setup = Setup(run, str(data), str(folder / f"script{owner}.trace"), owner)
             programs.append(_start(stack, prefix, setup))
-        _await_end(run, programs)
+        wait_until(
+            lambda: programs[0].has_ended() or bool(peers[0].call("metrics.get")["history"]),
+            START_S,
+            "the first round",
+            poll_s=POLL_S,
+        )
+        used_before, all_before = machine_ticks()
+        every_s = run.steps * run.step_ms / 1000 / max(1, case.drops)
+        with dropping_link(hosts[0], hosts[-1], drops=case.drops, every_s=every_s):
+            _await_end(run, programs)
+        used_after, all_after = machine_ticks()
         line_mb = [] if run.is_reference else [uploaded_mb(host) for host in hosts]
         wait_until(
             lambda: all(is_finished(peer.call("train.status")) for peer in peers), JOB_S, "the end"
         )
         histories = [peer.call("metrics.get", limit=run.steps)["history"] for peer in peers]
         statuses = [peer.call("node.status") for peer in peers]
+        events = [
+            event
+            for peer in peers
+            for prefix in ("link.down", "member.suspect", "member.dead")
+            for event in peer.events(prefix, limit=MAX_EVENTS)
+        ]
 
     (folder / "metrics.json").write_text(json.dumps(histories))
+    (folder / "events.json").write_text(json.dumps(events))
     traces = [Trace.read(program.trace) for program in programs]
+    to_unix_s = time.time() - time.monotonic()
+    began_at = to_unix_s + min(trace.first_step_at for trace in traces)
+    ended_at = to_unix_s + min(trace.ended_at for trace in traces)
+    kinds = [event["kind"] for event in events if began_at <= event["at"] <= ended_at]
+    exchange_bytes = max(map(_median_upload_bytes, histories))
     if not has_curves:
         traces = [replace(trace, snapshots=trace.snapshots[-1:]) for trace in traces]
     return replace(
@@ -96,11 +128,31 @@ def _measure_gossipd(run: Run, data: Path, folder: Path, *, has_curves: bool) ->
         control_kbit=max(s["traffic"]["control_sent"] / s["uptime_s"] for s in statuses) * 8 / 1000,
         plans=[_count_plans(rows) for rows in histories],
         missing=sum(row.get("missing") or 0 for rows in histories for row in rows),
+        exchange_bits=32 * exchange_bytes / model_bytes(run.task),
+        taking_part=min(map(mixed_rounds, histories)) * ROUND_STEPS / run.steps,
+        lost_links=kinds.count("link.down"),
+        suspicions=len(kinds) - kinds.count("link.down"),
+        busy=(used_after - used_before) / max(1, all_after - all_before),
     )
 
 
-def _unpack_release(folder: Path) -> Path:
-    """Unpack 0.6.0 without its benchmarks, which would hide this one."""
+def _exchanges(history: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the rounds that have ended with an exchange, without the final merge."""
+    return [row for row in history if "exchange_round" not in row and row.get("merged") is None]
+
+
+def _median_upload_bytes(history: list[dict[str, Any]]) -> float:
+    return float(median(row.get("bytes_sent") or 0 for row in _exchanges(history)))
+
+
+def mixed_rounds(history: list[dict[str, Any]]) -> int:
+    """Count the rounds whose steps were averaged with those of other owners."""
+    rows = [row for row in _exchanges(history) if row.get("mixed") and row.get("own_weight") != 0]
+    return sum(row["plan"]["rounds"] if row.get("plan") else 1 for row in rows)
+
+
+def unpack_release(folder: Path) -> Path:
+    """Unpack the release without its benchmarks, which would hide this one."""
     folder.mkdir()
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", RELEASE_COMMIT])
     command = ["tar", "-x", "--anchored", "--exclude=benchmarks", "-C", str(folder)]
@@ -109,9 +161,10 @@ def _unpack_release(folder: Path) -> Path:
 
 
 def _start_daemons(
-    stack: ExitStack, hosts: Sequence[Host], source: Path, folder: Path
+    stack: ExitStack, hosts: Sequence[Host], source: Path, folder: Path, *, is_secure: bool
 ) -> list[LocalPeer]:
-    """Start a network in which all have approved a job that says only `min_peers`."""
+    """Start a network in which all have approved a job that says only `min_peers`, and perhaps
+    asks for secure aggregation."""
     peers: list[LocalPeer] = []
     for owner, host in enumerate(hosts):
         flags = ["--listen", f"{host.address}:0"]
@@ -121,6 +174,8 @@ def _start_daemons(
         name = f"owner{owner}"
         peers.append(stack.enter_context(local_peer(name, folder / name, flags, prefix=prefix)))
     job = {"model": {"name": "script"}, "training": {"min_peers": len(hosts)}}
+    if is_secure:
+        job["privacy"] = {"secure_aggregation": True}
     peers[0].call("job.submit", job=job)
     for peer in peers:
         peer.approve()
