@@ -4,10 +4,12 @@
 
 A *copy* is the CPU time of one copy of the float32 weights, in the same run.
 
-learner  encode, mix and hash at one of four owners with 3 bits, with one thread and with two
+learner  encode, reduce, apply and hash with 3 bits, at one of 2, 4 and 32 owners. At one of four
+         also with two threads
 codecs   encode and decode Gaussian values, beside hivemind's 8 bits if that is installed
-daemons  two owners with real daemons, the automatic plan and steps of 0.1 s, in the first exchanges
-         of a run of 10,000 steps. Sleep stands in for the GPU. Needs root, `ip` and `tc`
+daemons  two owners, or --owners, with real daemons, the automatic plan and steps of 0.1 s, in the
+         first exchanges of a run of 10,000 steps. Sleep stands in for the GPU. Needs root, `ip`
+         and `tc`
 
 The first two parts, and the bounds on CPU time and memory, have the middle size. Exit code 1 if a
 bound is missed.
@@ -37,12 +39,18 @@ def check(name: str, value: float, bound: float) -> bool:
 
 def report_learner(weights: int, exchanges: int) -> list[bool]:
     """Print the medians of the learner's times."""
-    results = arithmetic.time_learners(weights, exchanges)
-    copies = median(times.cpu_s for times in results[1]) / arithmetic.copy_s(weights)
-    wall_s = {threads: median(times.wall_s for times in results[threads]) for threads in results}
+    learners = arithmetic.Learners(weights)
+    results = {owners: learners.time(owners=owners, exchanges=exchanges) for owners in (2, 4, 32)}
+    cpu_s = {owners: median(times.cpu_s for times in results[owners]) for owners in results}
+    for owners, seconds in cpu_s.items():
+        print(f"one of {owners} owners codes an exchange in {seconds:.3f} CPU s", flush=True)
+    with_threads = learners.time(owners=4, exchanges=exchanges, threads=2)
+    one_thread_s = median(times.wall_s for times in results[4])
+    two_threads_s = median(times.wall_s for times in with_threads)
     return [
-        check("encode, mix and hash, in copies", copies, 60),
-        check("their time with two threads, beside one", wall_s[2] / wall_s[1], 0.65),
+        check("coding at 4 owners, in copies", cpu_s[4] / arithmetic.copy_s(weights), 60),
+        check("its time with two threads, beside one", two_threads_s / one_thread_s, 0.65),
+        check("coding at 32 owners, beside 4", cpu_s[32] / cpu_s[4], 1.3),
     ]
 
 
@@ -62,12 +70,12 @@ def report_codecs(weights: int) -> None:
         print(f"{name}: {copies:.0f} copies, {bits:.2f} bits, error {error:.4f}", flush=True)
 
 
-def report_daemons(sizes: list[int], mbit: float, exchanges: int) -> list[bool]:
+def report_daemons(sizes: list[int], *, owners: int, mbit: float, exchanges: int) -> list[bool]:
     """Print an exchange of each size."""
     verdicts = []
     cpu_per_weight = []
     for weights in sizes:
-        exchange = daemons.measure(weights, mbit=mbit, exchanges=exchanges)
+        exchange = daemons.measure(weights, owners=owners, mbit=mbit, exchanges=exchanges)
         cpu_s = sum(exchange.cpu_s.values())
         cpu_per_weight.append(cpu_s / weights)
         share = exchange.steps_s / (exchange.steps_s + exchange.wait_s)
@@ -99,10 +107,13 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--millions", nargs="+", type=float, default=[10, 25, 100])
     parser.add_argument("--mbit", type=float, default=100.0, help="of each upload")
+    parser.add_argument("--owners", type=int, default=2, help="how many daemons train")
     parser.add_argument("--exchanges", type=int, default=6, help="how many are measured")
     given = parser.parse_args(argv)
     if min(*given.millions, given.mbit, given.exchanges) <= 0:
         parser.error("all numbers must be above 0")
+    if given.owners < 2:
+        parser.error("an exchange needs at least 2 owners")
     interrupt_on_sigterm()
     print(machine(), file=sys.stderr)
     load()
@@ -113,7 +124,9 @@ def main(argv: list[str] | None = None) -> int:
     if "codecs" in given.only:
         report_codecs(median_low(sizes))
     if "daemons" in given.only:
-        verdicts += report_daemons(sizes, given.mbit, given.exchanges)
+        verdicts += report_daemons(
+            sizes, owners=given.owners, mbit=given.mbit, exchanges=given.exchanges
+        )
     return 0 if all(verdicts) else 1
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 import timeit
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
@@ -17,17 +17,25 @@ from torch import Tensor
 from learner.exchange.level_code import LevelCode
 from learner.exchange.peer import GossipExchange
 from learner.exchange.planned_messages import by_block
-from learner.job.forms import ChangesOfJoint, MixingRow
 from learner.job.plans import Turn
 from learner.job.reading import job_from_table
 from learner.kernels.blocks import Blocks
 from learner.lab import build
 from learner.lab.exchanges import RealExchanges
 from learner.lab.run import torch_threads
-from learner.protocol.rounds import Encode, Mix, RunLocal
+from learner.protocol.channel import Buffer
+from learner.protocol.rounds import Contribution, Mix, RunLocal
+from learner.protocol.slices import (
+    EncodeSlices,
+    EntryLayout,
+    ReduceSlice,
+    SliceReduced,
+    SlicesEncoded,
+)
 from learner.session.local_model import take_steps
+from learner.slices.commands import encoded_event
+from learner.slices.history import count_parts
 
-OWNERS = "abcd"
 BITS = 3.0
 LAYERS = 4
 Codec = Callable[[Tensor], tuple[Tensor, int]]  # returns what arrives, and its bytes
@@ -58,45 +66,86 @@ class Times:
             self.wall_s += time.perf_counter()
 
 
-def time_learners(weights: int, exchanges: int) -> dict[int, list[Times]]:
-    """Train a perceptron on the digits at four owners. Return the times to encode, mix and hash,
-    for one and for two threads."""
-    hidden = [math.isqrt(weights // LAYERS)] * (LAYERS + 1)
-    table = {
-        "model": {"name": "mlp", "options": {"hidden": hidden}},
-        "data": {"source": "digits"},
-        "algorithm": "scaffold",
-        "partition": {"parts": len(OWNERS)},
-        "training": {"local_steps": 1},
-        "plan": {"bits": BITS},
-    }
-    simulation = build(job_from_table(table, source="the benchmark"))
-    assert isinstance(simulation, RealExchanges)
-    algorithms = simulation.peer_batches
-    peers = {name: GossipExchange(algorithms[part], part=part) for part, name in enumerate(OWNERS)}
-    results: dict[int, list[Times]] = {1: [], 2: []}
-    for round in range(1, exchanges + 2):
-        threads = {name: 1 + (round + part) % 2 for part, name in enumerate(OWNERS)}
-        times = {name: Times() for name in OWNERS}
-        messages = {}
-        for algorithm, (name, peer) in zip(algorithms, peers.items(), strict=True):
-            command = RunLocal(round, turn=Turn())
-            peer.hand_over(take_steps(command, algorithm, peer), command, 1)
-            form = ChangesOfJoint(peer.joint.digest)
-            with times[name].running(threads[name]):
-                _, messages[name] = peer.encode(Encode(round, form, BITS, sender=name))
-        digests = set()
-        for name, peer in peers.items():
-            others = {other: messages[other] for other in OWNERS if other != name}
-            row = MixingRow(1, dict.fromkeys(others, 1), form, dict.fromkeys(others, form))
-            mix, payload = Mix.of_row(round, row, others, me=name)
-            with times[name].running(threads[name]):
-                peer.apply(mix, tuple(map(memoryview, payload)))
-                digests.add(peer.joint.digest)
-            if round > 1:  # the first one touches new memory
-                results[threads[name]].append(times[name])
-        assert len(digests) == 1
-    return results
+class Learners:
+    """Two learners that train a perceptron on the digits, and stand in for any number of owners.
+
+    The first one is timed. It does all the work of one owner: it reduces its slice from one change
+    for each owner, which are copies of the two real ones. The second one reduces all other slices.
+    """
+
+    def __init__(self, weights: int) -> None:
+        hidden = [math.isqrt(weights // LAYERS)] * (LAYERS + 1)
+        table = {
+            "model": {"name": "mlp", "options": {"hidden": hidden}},
+            "data": {"source": "digits"},
+            "algorithm": "scaffold",
+            "partition": {"parts": 2},
+            "training": {"local_steps": 1},
+            "plan": {"bits": BITS},
+        }
+        simulation = build(job_from_table(table, source="the benchmark"))
+        assert isinstance(simulation, RealExchanges)
+        self._algorithms = simulation.peer_batches
+        self._peers = [GossipExchange(self._algorithms[part], part=part) for part in range(2)]
+        self._round = 0
+
+    def time(self, *, owners: int, exchanges: int, threads: int = 1) -> list[Times]:
+        """Return one owner's time to encode, reduce, apply and hash in each of some exchanges."""
+        part_count = count_parts(self._peers[0].joint.arithmetic.weight_count)
+        parts = tuple(part % owners for part in range(part_count))
+        self._exchange(parts, owners, threads)  # the first one touches new memory
+        return [self._exchange(parts, owners, threads) for _ in range(exchanges)]
+
+    def _exchange(self, parts: tuple[int, ...], owners: int, threads: int) -> Times:
+        self._round += 1
+        timed, other = self._peers
+        for algorithm, peer in zip(self._algorithms, self._peers, strict=True):
+            turn = RunLocal(self._round, turn=Turn())
+            peer.hand_over(take_steps(turn, algorithm, peer), turn, 1)
+
+        times = Times()
+        with times.running(threads):
+            own_changes = _encode(timed, parts)
+        own_slice, *other_slices = zip(own_changes, _encode(other, parts), strict=True)
+        changes = [bytearray(own_slice[owner % 2]) for owner in range(owners)]
+        with times.running(threads):
+            results = [_reduce(timed, parts, 0, changes)]
+        for number, pair in enumerate(other_slices, 1):
+            results.append(_reduce(other, parts, number, pair))
+        with times.running(threads):
+            digest = _apply(timed, parts, results, round=self._round)
+        assert _apply(other, parts, results, round=self._round) == digest
+        return times
+
+
+def _encode(peer: GossipExchange, parts: tuple[int, ...]) -> tuple[Buffer, ...]:
+    reply, payload = peer.sliced.answer(EncodeSlices(parts, BITS, is_last=False), ())
+    assert isinstance(reply, SlicesEncoded)
+    return encoded_event(reply, payload).payloads
+
+
+def _reduce(
+    peer: GossipExchange, parts: tuple[int, ...], number: int, changes: Sequence[Buffer]
+) -> Buffer:
+    command = ReduceSlice(parts, number, BITS, tuple(map(len, changes)), (1,) * len(changes))
+    reply, result = peer.sliced.answer(command, tuple(map(memoryview, changes)))
+    assert isinstance(reply, SliceReduced)
+    assert not reply.rejected
+    return result
+
+
+def _apply(
+    peer: GossipExchange, parts: tuple[int, ...], results: Sequence[Buffer], *, round: int
+) -> str:
+    """Return the digest of the next joint state."""
+    slices = tuple(range(len(results)))
+    reducers = tuple(
+        Contribution(str(number), 0.0, size_bytes=len(results[number])) for number in slices
+    )
+    layout = EntryLayout(parts, slices, counted=slices)
+    command = Mix(round, Contribution("me", 0.0), reducers, entry=layout)
+    assert not peer.apply(command, tuple(map(memoryview, results))).rejected
+    return peer.joint.digest
 
 
 def our_codec(values: Tensor, bits: float) -> tuple[Tensor, int]:

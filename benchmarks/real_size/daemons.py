@@ -1,4 +1,4 @@
-"""Runs two owners with the automatic plan, and measures their processes from outside."""
+"""Runs some owners with the automatic plan, and measures their processes from outside."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from benchmarks.real_lines.lines import open_lines
 from cli.local.daemons import LocalPeer, PeerFailed, end_process, local_peer, wait_until
 
 SCRIPT = Path(__file__).with_name("script.py")
-JOB = {"model": {"name": "script"}, "training": {"min_peers": 2, "rounds": 1000}}
+ROUNDS = 1000
 WARM_UP = 3  # the exchanges in which the plan settles, and memory is first touched
 
 
@@ -36,22 +36,24 @@ class Exchange:
     memory_mb: float  # the peak of the whole run, beyond the script's own
 
 
-def measure(weights: int, *, mbit: float, exchanges: int) -> Exchange:
-    """Return the figures of the owner that needs more CPU time. Raises NoNamespaces, PeerFailed,
+def measure(weights: int, *, owners: int, mbit: float, exchanges: int) -> Exchange:
+    """Return the figures of the owner that needs most CPU time. Raises NoNamespaces, PeerFailed,
     TimeoutError."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="gossipd-")))
-        hosts, _ = stack.enter_context(open_lines([mbit, mbit]))
+        hosts, _ = stack.enter_context(open_lines([mbit] * owners))
         peers: list[LocalPeer] = []
-        for name, host in zip("ab", hosts, strict=True):
+        for number, host in enumerate(hosts):
+            name = f"owner{number}"
             flags = ["--listen", f"{host.address}:0"]
             if peers:
                 flags += ["--join", peers[0].ticket]
-            # Each owner has one of this machine's cores.
+            # Each owner has one thread.
             prefix = [*host.prefix, "env", "GOSSIPD_LEARNER_THREADS=1"]
             peers.append(stack.enter_context(local_peer(name, folder / name, flags, prefix=prefix)))
-        peers[0].call("job.submit", job=JOB)
-        owners = []
+        training = {"min_peers": owners, "rounds": ROUNDS}
+        peers[0].call("job.submit", job={"model": {"name": "script"}, "training": training})
+        started = []
         for number, peer in enumerate(peers):
             peer.approve()
             result = peer.data_dir.with_suffix(".json")
@@ -60,13 +62,13 @@ def measure(weights: int, *, mbit: float, exchanges: int) -> Exchange:
             with result.with_suffix(".log").open("w") as log:
                 script = subprocess.Popen(command, stdout=log, stderr=log)
             stack.callback(end_process, script)
-            owners.append(Owner(peer, script, result))
+            started.append(Owner(peer, script, result))
 
         checkpoints: dict[Path, float] = {}  # when the first owner's were first seen
 
         def have_results() -> bool:
-            are_written = all(owner.result.exists() for owner in owners)
-            for owner in owners:
+            are_written = all(owner.result.exists() for owner in started)
+            for owner in started:
                 if owner.script.poll() is not None:
                     raise PeerFailed(owner.result.with_suffix(".log").read_text()[-2000:])
                 owner.sample()
@@ -74,8 +76,8 @@ def measure(weights: int, *, mbit: float, exchanges: int) -> Exchange:
                 checkpoints.setdefault(file, time.monotonic())
             return are_written
 
-        wait_until(have_results, LIMIT_S, "the exchanges", poll_s=SAMPLE_S * len(owners))
-        results = [_exchange_of(owner, checkpoints.values()) for owner in owners]
+        wait_until(have_results, LIMIT_S, "the exchanges", poll_s=SAMPLE_S * owners)
+        results = [_exchange_of(owner, checkpoints.values()) for owner in started]
         return max(results, key=lambda exchange: sum(exchange.cpu_s.values()))
 
 

@@ -112,7 +112,7 @@ FORMS = [
     ),
     Form(
         "real_size --only learner codecs --millions 0.1 --exchanges 1",
-        "in copies: #…beside one: #…2 bits: # copies, # bits",
+        "in copies: #…beside one: #…beside 4: #…2 bits: # copies, # bits",
     ),
     Form("links --mb 1 --pairs 1 --dials 1", "link_ready_ms: #…tls 1 in # # # #…tcp 1 out # # # #"),
     Form(
@@ -215,6 +215,7 @@ HELPERS = (
     "rounds.line",
     "quality.owner",
     "quality.worker",
+    "real_lines.simulated_owner",
     "real_size.script",
     "trial.lenet",
 )
