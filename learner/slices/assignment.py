@@ -3,13 +3,14 @@
 Rules kept here:
 - only the best-linked members reduce. If one member reaches all others, every change so arrives
   over a direct link, and none is passed on;
-- a reducer uploads its result to all members, so its slice is in proportion to its line. A slow
-  member gets none;
+- a reducer uploads its result to all members, so its slice is roughly in proportion to its line. A
+  slow member gets none;
 - parts move as seldom as possible, because a reducer keeps a remainder for each of its parts.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from statistics import median_high
@@ -39,7 +40,9 @@ def assign(
         for member in fastest
         if speeds[member] >= SLOW_SHARE
     }
-    quotas = _quotas(usable, len(before))
+    # Measurements of equal lines differ by a quarter, so slices follow only the powers of two.
+    rounded = {member: 2.0 ** round(math.log2(speed)) for member, speed in usable.items()}
+    quotas = _quotas(rounded, len(before))
     last = Counter(before)
     may_stay = last.keys() <= usable.keys()
     if may_stay and _duration(last, usable) < MIN_SPEEDUP * _duration(quotas, usable):
