@@ -68,6 +68,10 @@ class Owner:
     # How many times fewer bytes its line carries with slices than with a message for each receiver.
     saving: float = 1.0
 
+    def speed(self, workload: Workload) -> float:
+        """Return how many bits for each weight it can send in a second."""
+        return 8 * self.rate * self.saving / workload.weights
+
 
 @dataclass(frozen=True, slots=True)
 class Plan:
@@ -89,8 +93,7 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
         return Plan()
 
     work_s = max(owner.work_s or owner.whole_work_s for owner in owners)
-    # How many bits for each weight each owner can send in a second.
-    speeds = [8 * owner.rate * owner.saving / workload.weights for owner in owners]
+    speeds = [owner.speed(workload) for owner in owners]
     enough_s = ENOUGH_BITS / min(speeds)  # a transfer of ENOUGH_BITS on the slowest line
     exchange_s = min(whole_s, work_s + enough_s) if workload.can_compress else whole_s
     rounds = 1

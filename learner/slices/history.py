@@ -59,6 +59,9 @@ class Report(_Struct, frozen=True):
     follows_plan: bool = False  # whether its turns can have a span and an overlap
     wants_whole: bool = False  # whether it needs whole models, which ends the history
     lacks_link: bool = False  # whether a link to another member has been missing for long
+    # Of its last exchanges: the fewest bits a weight that a member sent, for each second that this
+    # member waited. 0 if that is not known.
+    speed: Annotated[float, Meta(ge=0, lt=1e9)] = 0.0
 
 
 class ChangeHeader(_Struct, frozen=True):

@@ -2,6 +2,9 @@
 
 The next head is a pure function of the entry. So all members have the same plan without any note.
 
+The reducers' rates say how the members' lines compare. How fast they are follows from the time that
+the last exchanges took. A small change arrives in one piece, so its own time says little.
+
 A history ends with the run, and when whole models are better: the lines have become quick, a member
 wants them, or no member has a link to all others for long.
 """
@@ -49,6 +52,8 @@ def joined(reports: Collection[Report]) -> Report:
         follows_plan=all(report.follows_plan for report in reports),
         wants_whole=any(report.wants_whole for report in reports),
         lacks_link=any(report.lacks_link for report in reports),
+        # The member that ends its steps last waits for the lines alone.
+        speed=max(report.speed for report in reports),
     )
 
 
@@ -183,12 +188,17 @@ def _plan(
     """Return the bits of each member's changes, or {} for whole models; and the next turn."""
     count = len(members)
     times = Owner(report.steps_s, report.work_s, whole_work_s=report.whole_work_s)
+    # Without a measured speed, an unmeasured line counts as unlimited.
+    usual_rate = median_high(rates.values() or [1.0]) if report.speed else math.inf
     owners = []
     for member in members:
-        # A member gets its slice from each other member, and then sends it to each. One with a small
-        # slice has to send its changes and to get the results instead.
+        # A member gets its slice from each other member, and then sends it to each. One with a
+        # small slice has to send its changes and to get the results instead.
         share = max(reducers.count(member) / len(reducers), 1 / count)
-        owners.append(replace(times, rate=rates.get(member, math.inf), saving=1 / (2 * share)))
+        owners.append(replace(times, rate=rates.get(member, usual_rate), saving=1 / (2 * share)))
+    if report.speed:
+        factor = report.speed / min(owner.speed(terms.workload) for owner in owners)
+        owners = [replace(owner, rate=factor * owner.rate) for owner in owners]
     bits, turn = plan_turn(
         terms.job,
         terms.workload,

@@ -10,7 +10,9 @@ Rules kept here:
   Measuring with a whole model could take longer than a hundred training steps;
 - a rate-limited line lets a short *burst* of data pass at once, so small messages can make it look
   fast. If a whole message then shows that the line is slow, the next transfers that look like
-  bursts are not recorded. Their number doubles each time this happens.
+  bursts are not recorded. Their number doubles each time this happens;
+- a change of a slice is timed from its offer on. A small one arrives together with its offer, on
+  any line, so it is recorded only if it was slow all the same.
 """
 
 from __future__ import annotations
@@ -44,6 +46,7 @@ PROBE_S = 0.25
 MAX_PROBE_S = 5.0
 SHORTEST_S = 1e-4  # the lower limit of a duration, because a clock may not tick during a transfer
 FIRST_IGNORED_BURSTS = 20  # a guess
+MIN_TIMED_BYTES = 65_536  # four records of TLS, each of which can be read only when it is complete
 
 
 @dataclass(slots=True)
@@ -95,6 +98,11 @@ class LineRates:
             if line.bursts <= line.ignored_bursts:
                 return
         line.rates.append(rate)
+
+    def add_change(self, peer: str, size_bytes: int, duration_s: float, *, share: float) -> None:
+        """Record a change that went, in this size, to a `share` of the sender's partners."""
+        if size_bytes >= MIN_TIMED_BYTES or duration_s >= PROBE_S:
+            self.add(peer, size_bytes, duration_s / share)
 
     def forget(self, peer: str) -> None:
         """Forget the rate of a neighbour that has left. It may return over another line."""

@@ -8,7 +8,7 @@ reports an invented slowness (`learner.job.member_state`).
 from __future__ import annotations
 
 from collections import deque
-from statistics import median_low
+from statistics import median_high, median_low
 
 from daemon.job.exchange.line_rates import KEPT, SHORTEST_S
 from daemon.job.exchange.work_time import WorkTime
@@ -25,6 +25,16 @@ class OwnTimes:
         self._work = WorkTime()  # for compressed messages
         self._whole_work = WorkTime()
         self._turns: deque[Witness] = deque(maxlen=KEPT)
+        self._speeds: deque[float] = deque(maxlen=KEPT)
+
+    @property
+    def speed(self) -> float:
+        """As in `learner.slices.history.Report`."""
+        return median_high(self._speeds or [0.0])
+
+    def on_sliced(self, *, bits: float, waited_s: float) -> None:
+        """Record a sliced exchange, in which no member has sent fewer than `bits`."""
+        self._speeds.append(bits / max(waited_s, SHORTEST_S))
 
     def on_steps(self, done: LocalDone, span: int) -> None:
         """Record the steps of a turn with `span` rounds. Forget them all if the script has
@@ -42,6 +52,7 @@ class OwnTimes:
         else:
             self._whole_work.add(seconds)
             self._work.on_unused()
+            self._speeds.clear()  # the next history may have other lines
 
     def on_turn(self, seconds: float, smallest_bytes: int) -> None:
         """Record a turn with its exchange, and the size of the exchange's smallest message."""

@@ -367,6 +367,7 @@ class Planner:
             follows_plan=done.follows_plan,
             wants_whole=self._wants_whole(),
             lacks_link=bool(self._driver.unlinked),
+            speed=self._times.speed,
         )
         await self.sliced.contribute(report, done, first_head=head)
         return NO_MESSAGE

@@ -21,7 +21,7 @@ from learner.slices.history import (
     Result,
     ResultHeader,
 )
-from learner.slices.succession import Terms, first_head, founded, next_head
+from learner.slices.succession import Terms, first_head, founded, joined, next_head
 
 WEIGHTS = 10**7
 JOB = job_from_table({"model": {"name": "script"}, "training": {"rounds": 1000}}, source="test")
@@ -107,6 +107,7 @@ def test_slices_follow_the_lines_but_not_their_noise():
     equal = assign(reach, {}, before=NEW)
     assert equal[:6] == list("abcabc")
     assert assign(reach, {"a": 1.1, "b": 1.0, "c": 0.9}, before=equal) == equal
+    assert assign(reach, {"a": 1.3, "b": 1.0, "c": 0.75}, before=NEW) == equal
     unequal = assign(reach, {"a": 2.0, "b": 1.0, "c": 1.0}, before=equal)
     assert Counter(unequal) == {"a": 48, "b": 24, "c": 24}
     assert sum(old != new for old, new in zip(equal, unequal, strict=True)) == 16
@@ -125,6 +126,18 @@ def test_slices_follow_the_lines_but_not_their_noise():
 )
 def test_a_history_ends_when_whole_models_are_better(options, is_open):
     assert after(entry_of(head_of("abcd"), **options)).is_open == is_open
+
+
+@pytest.mark.parametrize("line", [LINE // 100, LINE, 1000 * LINE])
+@pytest.mark.parametrize(("wait_s", "span"), [(0.4, 1), (1.4, 3)])
+def test_the_measured_wait_decides_the_turn_whatever_the_single_changes_showed(line, wait_s, span):
+    report = replace(REPORT, speed=3.0 / wait_s)
+    head = after(entry_of(head_of("abcd"), lines=dict.fromkeys("abcd", line), report=report))
+    assert (head.bits, head.turn.span) == (3.0, span)
+
+
+def test_the_member_that_has_waited_least_shows_the_speed_of_the_lines():
+    assert joined([Report(speed=2.0), Report(speed=6.0), Report()]).speed == 6.0
 
 
 def test_the_last_exchange_has_more_bits_and_ends_the_history():

@@ -145,7 +145,8 @@ class Transfers:
             # rate at which it would send to all members at once.
             head = exchange.head
             receivers = len(set(head.reducers) - {fetch.peer})
-            self._rates.add(peer, len(data), seconds * max(1, len(head.members) - 1) / receivers)
+            share = receivers / max(1, len(head.members) - 1)
+            self._rates.add_change(peer, len(data), seconds, share=share)
         return Change(header, payload)
 
     async def _fetch_result(self, peer: str, fetch: Fetch) -> Result:

@@ -215,6 +215,12 @@ class SlicedTurns:
         )
         if has_steps:
             self._times.on_work(measured.work_s + mixed.seconds, is_compressed=True)
+        # A first exchange also waits for downloads, and a disturbed one for missing members.
+        head = entry.head
+        has_all = len(entry.results) == len(head.reducers) and entry.contributors == [*head.members]
+        if has_steps and has_all and not head.is_first:
+            bits = min(member.bits for member in head.members.values())
+            self._times.on_sliced(bits=bits, waited_s=measured.waited_s)
         self._times.on_turn(trio.current_time() - measured.began, smallest_bytes=0)
         assert driver.machine.head is not None
         return driver.machine.head

@@ -1,5 +1,7 @@
 """The measured rates of the partners' lines."""
 
+import pytest
+
 from daemon.job.exchange.line_rates import LineRates
 
 WHOLE_BYTES = 130_000
@@ -27,3 +29,15 @@ def test_bursts_of_a_limited_line_lead_to_whole_messages_ever_more_rarely():
 
 def test_a_line_that_has_become_quick_is_noticed_at_once():
     assert rounds_with_whole_messages(lambda size: size / (100 * RATE)) == list(range(2, 100))
+
+
+@pytest.mark.parametrize(
+    ("size_bytes", "duration_s", "rate"),
+    [(8_000, 0.0, RATE), (8_000, 0.4, 10_000), (100_000, 0.01, 5_000_000)],
+)
+def test_a_small_change_that_arrives_with_its_offer_shows_no_rate(size_bytes, duration_s, rate):
+    rates = LineRates(None, run="run", message_bytes=WHOLE_BYTES)
+    rates.add("b", WHOLE_BYTES, WHOLE_BYTES / RATE)
+    for _ in range(3):
+        rates.add_change("b", size_bytes, duration_s, share=0.5)
+    assert rates.of("b") == {"b": pytest.approx(rate)}
