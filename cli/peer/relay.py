@@ -19,7 +19,7 @@ from gossipd.client import data_dir_of
 if TYPE_CHECKING:
     from daemon.relay.main import Listening
 
-CONNECTIONS = 256  # enough for a control link and a data link between every two of 16 sites
+CONNECTIONS = 1280  # enough for a control link and a data link between every two of 36 sites
 ONLY_HERE = "gossipd: only this machine can reach this relay; for others, give --listen '*:PORT'"
 NOT_PUBLIC = (
     "gossipd: only sites in this machine's own network can reach these addresses; if it has a"

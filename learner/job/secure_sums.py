@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 # Of two members, each could subtract its own update from the sum.
 MIN_MEMBERS = 3
-# Every member needs a link to every other member. Sixteen members behind one relay use 210 of the
-# relay's 256 connections.
+# Every member needs a link to every other member. Sixteen members behind one relay use 240 of its
+# connections, and a relay of an earlier release allows 256.
 MAX_MEMBERS = 16
 # An update repeats if a round draws this fraction of a member's records, because sampling without
 # replacement leaves only (1 − fraction) of the variance of independent draws. The value is a guess.

@@ -76,7 +76,8 @@ DEFAULT_ALLOWANCES: Mapping[Kind, Allowance] = MappingProxyType(
         # Each link through a relay needs two connections (control and data), and failed dials are
         # repeated with growing pauses.
         Ring: Allowance(rate=5, burst=100),
-        CALL: Allowance(rate=2, burst=50),
+        # When a run of 32 begins, one member may dial all others: two calls and a punch for each.
+        CALL: Allowance(rate=2, burst=100),
         # The rate is low, because each punch makes this peer dial an address of the neighbour's
         # choice several times.
         PUNCH: Allowance(rate=0.1, burst=20),

@@ -467,7 +467,7 @@ class Relay:
                     # All connections share the buffer, so copy the data before the next `await`.
                     data = memoryview(bytes(self._buffer[:size]))
                     await self._resources.upload.pay(len(data))  # the bandwidth limit
-                    while data := data[sink.write(data) :]:
+                    while (data := data[sink.write(data) :]) or not sink.flush():
                         await sink.writable()
                     self.passed_bytes += size
             nursery.cancel_scope.cancel()

@@ -269,9 +269,17 @@ class Reach:
         untried = [peer for peer in unlinked if peer not in self._tried_as_relays]
         if not untried:
             self._tried_as_relays.clear()  # the next search begins anew with all members
-        for peer in self._rng.sample(untried, min(RELAYS, len(untried))):
+        chosen = self._rng.sample(untried, min(RELAYS, len(untried)))
+        # If nearly all members are hidden, a random search takes minutes to find the one relay.
+        if not self._table.me.relays and (known := self._known_relays().intersection(unlinked)):
+            chosen = [self._rng.choice(sorted(known)), *chosen[1:]]
+        for peer in dict.fromkeys(chosen):
             self._tried_as_relays.add(peer)
             self._dialler.look(peer)  # a single dial
+
+    def _known_relays(self) -> set[str]:
+        """Return the members that only relay, and those that any member announces as its relay."""
+        return self._table.relays.union(*(entry.relays for entry in self._table.live()))
 
     def _with_relays(self, own: tuple[str, ...], relays: tuple[str, ...]) -> tuple[str, ...]:
         """Join own addresses and relays. Beyond MAX_ADDRESSES, own addresses are left out."""

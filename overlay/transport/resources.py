@@ -13,6 +13,9 @@ import trio
 BURST_S = 0.1
 # Less than one packet is not sent, to save work.
 MIN_BYTES = 1500
+# A control link and a data link between every two of 32 members are 992 connections. The rest is
+# for further members, and for connections that have been replaced but have not ended yet.
+RELAYED = 1280
 
 
 class Bandwidth:
@@ -91,6 +94,6 @@ class Resources:
         self.allocate = allocate
         self.upload = Bandwidth()
         self.download = Bandwidth()
-        self.relayed = 256  # the most connections that this peer relays for others at a time
+        self.relayed = RELAYED  # the most connections that this peer relays for others at a time
         self.reading = trio.CapacityLimiter(1)
         self.writing = trio.CapacityLimiter(1)
