@@ -74,7 +74,7 @@ def _type(kind: inspect.Type, structs: dict[str, str]) -> str:
             return _type(kind.type, structs)
         case inspect.UnionType():
             return " or ".join(_type(choice, structs) for choice in kind.types)
-        case inspect.VarTupleType():
+        case inspect.VarTupleType() | inspect.FrozenSetType():
             return f"[{_type(kind.item_type, structs)}, …]"
         case inspect.TupleType():
             return f"[{', '.join(_type(item, structs) for item in kind.item_types)}]"

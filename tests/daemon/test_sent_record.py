@@ -57,6 +57,7 @@ def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     recorded = {"JobOffer", "Shared", "MergeStep", "Notice"}
     others = {"JobState", "JobRequest", "TrainState", "Announce", "Passed", "Have", "Paired"}
     others.add("Conditions")  # times, and checksums of models that its receivers get anyway
+    others.add("InHistory")  # such checksums too, and the members that its sender has blocked
     names = {note.__name__ for note in typing.get_args(messages.Note)}
     of_sums = {"GroupTerms", "SumState"}  # the state, with an update's key, weight and power of two
     passed_on = {"NoticeOffer", "NoticeRequest", "NoticePage"}  # only other members' notices

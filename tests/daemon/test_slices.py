@@ -32,7 +32,9 @@ async def test_a_row_has_the_partners_weights_and_the_consensus_distance(peers):
 
     whole = await last_row(0.01)
     sliced = await last_row(2.0)
-    assert sliced["plan"]["bits"] and sliced["plan"]["rounds"] == 1 and "plan" not in whole
+    assert "plan" not in whole
+    assert sliced["plan"]["bits"]
+    assert sliced["plan"]["rounds"] == 1
     assert list(sliced["weights"].values()) == pytest.approx([1 / 3, 1 / 3])
     assert sliced["consensus_distance"] == pytest.approx(whole["consensus_distance"], rel=0.2)
 

@@ -28,6 +28,7 @@ class Site:
         ready = SimpleNamespace(
             layout=LAYOUT,
             message_bytes=4 * VALUES,
+            buffer_values=0,
             samples=1,
             keeps_sum=False,
             fragment_values=VALUES,

@@ -35,7 +35,7 @@ NO_CHOICE = (
         (topics.SITES, {"Zürich": 0, "Bern": 9}, '{"Bern": 9, "Zürich": 0}'),
         (topics.PROGRAM, Program("0.3.0", 7), "0.3.0 7"),
         (JOBS, {"b": JobEntry(), "a": JobEntry(2, 1)}, '{"a": [2, 1], "b": [-1, 0]}'),
-        (DEFAULTS, Choice(), NO_CHOICE),
+        (DEFAULTS, Choice(max_owners=16), NO_CHOICE),
     ],
 )
 def test_a_value_has_its_released_text(topic, value, text):
