@@ -14,7 +14,8 @@ place of a turn. `learner.slices.neighbours` says whom an exchange waits for.
 
 Rules kept here:
 - a member encodes and reduces at most once for a head. After a download it may have done so before,
-  so it adds nothing to that exchange, and does not reduce;
+  so it adds nothing to that exchange, and does not reduce. The same holds if it replays its way back
+  to a head that it has left. Only a restart lets it forget that; then one of its two turns counts;
 - an entry that a neighbour has committed is copied, whatever else has arrived here;
 - a member is left out, and a slice is skipped, only when it has been missing for GRACE_S. There is
   no vote, so a result that appears just then can make a fork;
@@ -24,7 +25,7 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Collection, Hashable
 from dataclasses import dataclass, field
 from typing import assert_never
@@ -33,6 +34,7 @@ from learner.protocol.channel import Buffer
 from learner.slices import events
 from learner.slices.events import CHANGE, RESULT, STATE, Effect, Event, Fetch, JointState, Trained
 from learner.slices.history import (
+    MAX_ENTRIES,
     MAX_MEMBERS,
     OUTSIDE,
     Change,
@@ -192,6 +194,7 @@ class Machine:
         self._survey: Survey | None = None  # of the current exchange
         self._fetches: dict[Fetch, None] = {}  # an ordered set
         self._last_own: tuple[str, tuple[Change, ...]] = "", ()  # with the digest of their head
+        self._offered_for = deque[str](maxlen=2 * MAX_ENTRIES)  # heads, also of earlier histories
         self._effects: list[Effect] = []
 
     # What the driver reads.
@@ -360,6 +363,7 @@ class Machine:
         header = ChangeHeader(phase.trained.report, reach=len(self.expected))
         exchange.own = tuple(Change(header, payload) for payload in payloads)
         self._last_own = exchange.head.digest, exchange.own
+        self._offered_for.append(exchange.head.digest)
         self.phase = Gathering(exchange, phase.trained)
 
     def _on_arrived(self, event: events.Arrived, now: float) -> None:
@@ -389,7 +393,7 @@ class Machine:
     def _take(self, download: Downloading, state: JointState) -> None:
         head = state.head
         # A history without entries cannot have counted any change of this peer.
-        is_new = head.is_first and not self.own_changes(head.digest)
+        is_new = head.is_first and head.digest not in self._offered_for
         keeps_turn = is_new and head.next_round == download.trained.round
         others = head.members.keys() - {self._me}
         own_share = self._own_share.beside(others, round=head.round) if others else 0.0
@@ -417,7 +421,8 @@ class Machine:
         is_replayed = bool(self.neighbours.catching_up(head, chain))
         self.kept.add(phase.entry, head, is_replayed=is_replayed)
         self.neighbours.on_committed(head, chain)
-        self.phase = Resting(Exchange(head)) if head.is_open else Outside(head)
+        exchange = Exchange(head, may_contribute=head.digest not in self._offered_for)
+        self.phase = Resting(exchange) if head.is_open else Outside(head)
 
     # Decisions.
 

@@ -191,12 +191,12 @@ class Owner:
     def on_encode(self, work):
         assert not self.sent, "a second change for one head"
         self.sent = True
-        if (self.name, work.head.digest) in self.world.encoded:
-            # After a restart, an owner may found the same history again. Its two turns are then for
-            # the same round, and a reducer counts either.
-            assert work.head.is_first
+        if earlier := self.world.encoded.get((self.name, work.head.digest)):
+            # An owner may found the same history again, or return to a head after a restart. Its
+            # two turns are then for the same round, and a reducer counts either.
+            assert work.head.is_first or earlier is not self
             self.forget_turns(kept=())
-        self.world.encoded.add((self.name, work.head.digest))
+        self.world.encoded[self.name, work.head.digest] = self
         slices = [{} for _ in work.head.reducers]
         for part, number in enumerate(work.head.parts):
             slices[number][part] = self.remainder[part]
@@ -211,8 +211,9 @@ class Owner:
                 turns[part] = turns.get(part, ()) + change.turns[part]
         result = reduction.result(Payload(turns), rejected=(), rates={})
         key = work.head.digest, reduction.command.number
-        assert work.head.is_first or key not in world.reduced, "a second result for one slice"
-        world.reduced[key] = result
+        is_again = world.reduced.get(key) is self
+        assert work.head.is_first or not is_again, "a second result for one slice"
+        world.reduced[key] = self
         world.arrived[result.header.sha256] = {turn[0] for part in turns.values() for turn in part}
         self.handle(events.Reduced(result))
 
@@ -279,7 +280,7 @@ class World:
         self.cuts = Counter()
         self.paused = Counter()
         self.refusing = Counter()
-        self.encoded = set()
+        self.encoded = {}
         self.reduced = {}
         self.arrived = {}  # by the hash of a result: the owners whose turns it has
         self.entries = {}  # by the head to which they have led, with the time
