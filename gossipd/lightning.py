@@ -196,9 +196,10 @@ class GossipCallback(Callback):
         # A ModelCheckpoint is sure to have the joint model only if it saves every epoch, and the
         # model has arrived before the last epoch's end.
         if any(not self._ends_in_batch or not _saves_last_epoch(saver) for saver in savers):
+            load = "callback.peer.load_best() and " if self._options.get("best") else ""
             say(
                 "the module has the joint model, but ModelCheckpoint's files may be older ones of"
-                " this owner: call trainer.save_checkpoint(…) after fit"
+                f" this owner: call {load}trainer.save_checkpoint(…) after fit"
             )
 
     def on_fit_end(self, trainer: Any, pl_module: Any) -> None:

@@ -115,3 +115,8 @@ def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> ExportNote
     if notes:
         about["note"] = "; ".join(notes)
     return about
+
+
+def comparable(score: float) -> float:
+    """Round a score to the digits that float32 has, so that equal models tie."""
+    return float(f"{score:.6g}")

@@ -27,6 +27,7 @@ from daemon.job.monitors.evaluations import MAX_PLAIN, MAX_TIME_FRACTION, WITH_C
 from daemon.job.state import topics
 from daemon.job.state.notice_values import MAX_NAME_LENGTH, json_codec
 from learner.job.sizes import MAX_RECORDS
+from learner.metadata.model_figures import comparable
 
 MAX_ENTRIES = 64  # in a ballot. Overflow rule: the oldest that it does not hold are left out
 MAX_OWNERS = 200  # in a verdict
@@ -190,7 +191,7 @@ class Tally:
         common = first.scorers & second.scorers
         if not common:  # a score is better than none, and a later owner's than an earlier owner's
             return (bool(first.scorers), first.place) > (bool(second.scorers), second.place)
-        gain = self.mean(first, common) - self.mean(second, common)
+        gain = comparable(self.mean(first, common)) - comparable(self.mean(second, common))
         if gain == 0:
             return first.place < second.place
         is_higher_better = self.ballots[min(common)].by.startswith("+")

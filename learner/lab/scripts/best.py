@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from learner.lab.scripts.owners import Owner
+from learner.metadata.model_figures import comparable
 from learner.training.evaluation import Evaluation, mean_of
 
 CANDIDATES = 20  # in a run. Daemons go by the time, which would make a simulation unrepeatable
@@ -59,7 +60,9 @@ def _best_of(owners: Sequence[Owner], by: str) -> tuple[int, list[Evaluation]] |
         for answers in zip(*(owner.evaluations for owner in owners), strict=True)
         if all(name in evaluation.metrics for _, evaluation in answers)
     ]
-    return max(candidates, key=lambda candidate: sign * _mean(candidate[1], name), default=None)
+    return max(
+        candidates, key=lambda candidate: sign * comparable(_mean(candidate[1], name)), default=None
+    )
 
 
 def _mean(evaluations: Sequence[Evaluation], name: str) -> float:

@@ -37,8 +37,9 @@ def test_scores_are_weighted_by_records(by, best):
     assert beaten(counted) == [3 - best]
 
 
-def test_of_equal_scores_the_earlier_candidate_wins():
-    counted = tally(ann=ballot({1: 0.5, 2: 0.5}))
+@pytest.mark.parametrize("scores", [(0.5, 0.5), (0.9499999975, 0.9500000069)])
+def test_of_equal_scores_the_earlier_candidate_wins(scores):
+    counted = tally(ann=ballot(dict(enumerate(scores, 1))))
     assert (counted.best().place.round, beaten(counted)) == (1, [2])
 
 
