@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from cli.subjects import GOSSIPCTL, GOSSIPD, command_names
+from cli.subjects import GOSSIPCTL, GOSSIPD, Subject, command_names
 from gossipd.system.folders import DATA_FOLDER_TEXT
 
 if TYPE_CHECKING:
@@ -51,6 +51,35 @@ class SuggestingParser(argparse.ArgumentParser):
         super()._check_value(action, value)
 
 
+class SectionedParser(SuggestingParser):
+    """A program's parser, whose help lists the commands in the sections of `subjects`."""
+
+    subjects: Sequence[Subject] = GOSSIPD
+    options_title = "options"
+
+    def add_subparsers(self, **options: Any) -> Any:
+        self._commands = super().add_subparsers(parser_class=SuggestingParser, **options)
+        return self._commands
+
+    def format_help(self) -> str:
+        entries = self._commands._get_subactions()  # noqa: SLF001 (argparse has no public way)
+        commands = {action.dest: action for action in entries}
+        sections: dict[str, list[argparse.Action]] = {}
+        for row in self.subjects:
+            actions = [commands[name] for name in row.commands if name in commands]
+            sections.setdefault(row.section, []).extend(actions)
+        sections[self.options_title] = [action for action in self._actions if action.option_strings]
+        formatter = self._get_formatter()
+        formatter.add_usage("%(prog)s [OPTION ...] COMMAND ...", [], [])
+        formatter.add_text(self.description)
+        for title, actions in sections.items():
+            formatter.start_section(title)
+            formatter.add_arguments(actions)
+            formatter.end_section()
+        formatter.add_text(self.epilog)
+        return formatter.format_help()
+
+
 def _about_unknown(program: str, word: str, words: Sequence[str], declared: Collection[str]) -> str:
     """Return the error message for the unknown command `word`, with a suggestion.
 
@@ -61,8 +90,7 @@ def _about_unknown(program: str, word: str, words: Sequence[str], declared: Coll
 
     program_of: dict[str, str] = {}  # for each command, the program that has it
     if program in PROGRAMS:
-        # "lab" is missing from GOSSIPD, because `cli.gossipd` declares it itself.
-        names = {"gossipd": [*command_names(GOSSIPD), "lab"], "gossipctl": command_names(GOSSIPCTL)}
+        names = {"gossipd": command_names(GOSSIPD), "gossipctl": command_names(GOSSIPCTL)}
         for other in PROGRAMS:
             program_of |= dict.fromkeys(names[other], other)
         declared = names[program]  # the parser may have loaded only some of its commands

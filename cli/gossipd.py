@@ -8,7 +8,7 @@ import runpy
 import sys
 from collections.abc import Sequence
 
-from cli.arguments import ShowVersion, SuggestingParser, complete, is_completing
+from cli.arguments import SectionedParser, ShowVersion, complete, is_completing
 from cli.printable import accept_all_text
 from cli.subjects import GOSSIPD, declare_commands
 from gossipd.launch import module_command
@@ -39,19 +39,12 @@ def main(argv: list[str] | None = None) -> int:
 
 def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
     """Build the command line parser. If `words` name a command, only that command is declared."""
-    top = SuggestingParser(
+    top = SectionedParser(
         prog="gossipd", description="Train PyTorch models together without a server."
     )
     top.add_argument("--version", action=ShowVersion)
     commands = top.add_subparsers(metavar="COMMAND", required=True)
     declare_commands(GOSSIPD, commands, words)
-    # This parser exists only so that `lab` appears in the list of commands. `main` passes the
-    # arguments of `lab` on unparsed, because argparse would handle --help itself.
-    commands.add_parser(
-        "lab",
-        help="run experiments with many peers in one process",
-        description="The laboratory. `gossipd lab --help` lists its commands and their options.",
-    )
     return top
 
 

@@ -18,51 +18,47 @@ STUDY = "gossipd_study.commands"
 class Subject(NamedTuple):
     """One row of the tables below: `add_commands` of `module` declares these `commands`.
 
-    gossipctl's help lists the commands under the heading `section`, in the order of the table. A
-    module has one row for each section in which it has commands.
+    A program's help lists the commands under the heading `section`, in the order of the table. A
+    module may have several rows.
     """
 
     module: str
     commands: tuple[str, ...]
-    section: str = ""
+    section: str
 
+
+STUDIES = "studies, and training without code"
 
 GOSSIPD = (
-    Subject(f"{STUDY}.open", ("open",)),
-    Subject("cli.peer.start", ("start",)),
-    Subject("cli.peer.run", ("run",)),
-    Subject("cli.peer.relay", ("relay",)),
-    Subject(f"{STUDY}.init", ("init",)),
-    Subject(f"{STUDY}.data", ("data",)),
-    Subject("cli.peer.backup", ("backup", "restore", "downgrade")),
-    Subject("cli.peer.bundle", ("bundle",)),
-    Subject("cli.peer.check_system", ("check-system",)),
-    Subject("cli.peer.gpu", ("gpu",)),
-    Subject("cli.peer.manual", ("manual",)),
-    Subject("cli.local.commands", ("local", "demo")),
+    Subject("cli.peer.start", ("start",), "training"),
+    Subject("cli.peer.run", ("run",), "training"),
+    Subject("cli.local.commands", ("local", "demo", "lab"), "training"),
+    Subject("cli.peer.manual", ("manual",), "training"),
+    Subject("cli.peer.relay", ("relay",), "operation"),
+    Subject("cli.peer.backup", ("backup", "restore", "downgrade"), "operation"),
+    Subject("cli.peer.bundle", ("bundle",), "operation"),
+    Subject("cli.peer.check_system", ("check-system",), "operation"),
+    Subject("cli.peer.gpu", ("gpu",), "operation"),
+    Subject(f"{STUDY}.open", ("open",), STUDIES),
+    Subject(f"{STUDY}.init", ("init",), STUDIES),
+    Subject(f"{STUDY}.data", ("data",), STUDIES),
 )
 
 GOSSIPCTL = (
-    Subject("cli.control.status", ("status", "doctor"), "every day"),
+    Subject("cli.control.status", ("status",), "every day"),
+    Subject("cli.control.network", ("join",), "every day"),
+    Subject("cli.control.metrics", ("metrics",), "every day"),
+    Subject("cli.control.network", ("invite", "stop"), "every day"),
+    Subject("cli.control.status", ("doctor",), "every day"),
     Subject(f"{STUDY}.dashboard", ("dashboard",), "every day"),
-    Subject(f"{STUDY}.home", ("studies",), "every day"),
-    Subject("cli.control.network", ("invite", "join", "stop"), "every day"),
-    Subject("cli.control.jobs", ("job",), "every day"),
-    Subject(f"{STUDY}.results", ("results",), "results"),
-    Subject(f"{STUDY}.report", ("report",), "results"),
-    Subject("cli.control.models", ("model",), "results"),
-    Subject(f"{STUDY}.prediction", ("predict",), "results"),
-    Subject(f"{STUDY}.validation", ("validate",), "results"),
-    Subject(f"{STUDY}.comparison", ("compare",), "results"),
-    Subject(f"{STUDY}.sites", ("sites",), "results"),
-    Subject(f"{STUDY}.verify", ("verify",), "results"),
+    Subject("cli.control.jobs", ("job",), "training"),
+    Subject("cli.control.models", ("model",), "training"),
     Subject("cli.control.training", ("train",), "training"),
-    Subject("cli.control.metrics", ("metrics",), "training"),
-    Subject("cli.control.jobs", ("data",), "training"),
+    Subject(f"{STUDY}.comparison", ("compare",), "training"),
+    Subject(f"{STUDY}.sites", ("sites",), "training"),
     Subject("cli.control.members", ("topology",), "training"),
     Subject("cli.control.landscape", ("landscape",), "training"),
     Subject("cli.control.members", ("members",), "the network"),
-    Subject(f"{STUDY}.reach", ("reach",), "the network"),
     Subject("cli.control.relays", ("relay",), "the network"),
     Subject(
         "cli.control.network",
@@ -77,6 +73,14 @@ GOSSIPCTL = (
     Subject("cli.control.waiting", ("wait",), "scripts"),
     Subject("cli.control.history", ("events",), "scripts"),
     Subject("cli.control.scripting", ("rpc", "raw", "completion"), "scripts"),
+    Subject(f"{STUDY}.home", ("studies",), STUDIES),
+    Subject(f"{STUDY}.reach", ("reach",), STUDIES),
+    Subject("cli.control.jobs", ("data",), STUDIES),
+    Subject(f"{STUDY}.results", ("results",), STUDIES),
+    Subject(f"{STUDY}.report", ("report",), STUDIES),
+    Subject(f"{STUDY}.prediction", ("predict",), STUDIES),
+    Subject(f"{STUDY}.validation", ("validate",), STUDIES),
+    Subject(f"{STUDY}.verify", ("verify",), STUDIES),
 )
 
 

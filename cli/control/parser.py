@@ -1,51 +1,29 @@
 """The argument parser of gossipctl.
 
-It differs from argparse's in two ways: global flags such as --json may also come after the command,
-and --help lists the commands in sections.
+It differs from argparse's in that global flags such as --json may also come after the command.
 """
 
 from __future__ import annotations
 
-import argparse
 import sys
 from collections.abc import Collection, Iterable
 from typing import Any
 
-from cli.arguments import SuggestingParser
+from cli.arguments import SectionedParser
 from cli.subjects import GOSSIPCTL
 
 
-class ProgramParser(SuggestingParser):
+class ProgramParser(SectionedParser):
     """The parser of the whole command line."""
 
-    def add_subparsers(self, **options: Any) -> Any:
-        self._commands = super().add_subparsers(parser_class=SuggestingParser, **options)
-        return self._commands
+    subjects = GOSSIPCTL
+    options_title = "options, before or after the command"
 
     def parse_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
         with_value = [action for action in self._actions if action.nargs is None]
         flags = [flag for action in with_value for flag in action.option_strings]
         words = _global_flags_first(sys.argv[1:] if args is None else args, flags)
         return super().parse_args(words, namespace)
-
-    def format_help(self) -> str:
-        entries = self._commands._get_subactions()  # noqa: SLF001 (argparse has no public way)
-        commands = {action.dest: action for action in entries}
-        sections: dict[str, list[argparse.Action]] = {}
-        for row in GOSSIPCTL:
-            actions = [commands[name] for name in row.commands if name in commands]
-            sections.setdefault(row.section, []).extend(actions)
-        options = [action for action in self._actions if action.option_strings]
-        sections["options, before or after the command"] = options
-        formatter = self._get_formatter()
-        formatter.add_usage("%(prog)s [OPTION ...] COMMAND ...", [], [])
-        formatter.add_text(self.description)
-        for title, actions in sections.items():
-            formatter.start_section(title)
-            formatter.add_arguments(actions)
-            formatter.end_section()
-        formatter.add_text(self.epilog)
-        return formatter.format_help()
 
 
 def _global_flags_first(words: Iterable[str], with_value: Collection[str]) -> list[str]:

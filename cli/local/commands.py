@@ -56,6 +56,13 @@ def add_commands(commands: Any) -> None:
         help="rounds of training (default 300)",
     )
     demo.add_argument("--seed", type=int, default=2, help="seed of the job (default 2)")
+    # This parser exists only so that `lab` appears in the list of commands. `cli.gossipd` passes
+    # the arguments of `lab` on unparsed, because argparse would handle --help itself.
+    commands.add_parser(
+        "lab",
+        help="run experiments with many peers in one process",
+        description="The laboratory. `gossipd lab --help` lists its commands and their options.",
+    )
 
 
 def _add_local_flags(local: argparse.ArgumentParser) -> None:

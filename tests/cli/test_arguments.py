@@ -43,3 +43,13 @@ def test_an_empty_job_file_gets_a_warning(tmp_path, capsys, read, text, warns):
     file.write_text(text)
     assert read(file)
     assert ("has no settings" in capsys.readouterr().err) == warns
+
+
+@pytest.mark.parametrize(
+    ("program", "first"),
+    [(gossipd, ["start", "run", "local"]), (gossipctl, ["status", "join", "metrics"])],
+)
+def test_the_help_begins_with_the_main_job(program, first):
+    lines = program.parser().format_help().splitlines()
+    commands = [line.split()[0] for line in lines if line.startswith("  ") and line[2] != " "]
+    assert commands[:3] == first
