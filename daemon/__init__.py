@@ -9,6 +9,21 @@ The library python-daemon also has a package called `daemon`, and both may be in
 does not overwrite that library's `__init__.py`, this file is installed as daemon.py (see setup.py).
 If Python finds this file first, it also offers that library's modules and its class
 `DaemonContext`. Therefore no module here may be called `daemon` or `pidfile`.
+
+Terms that several folders use:
+- *node*: all parts of a daemon that depend on its key or its network (`Node`). Its *catalogue*
+  holds its jobs.
+- *store*: the daemon's database. The laboratory has a *results store*.
+- *trainer*: the part of a learner that holds the weights and takes the local steps. It is built in,
+  or it drives a script.
+- *payload*: raw bytes, such as a model, that travel beside a command to the learner or beside its
+  reply.
+- *segment*: a block of memory that two processes of a peer share.
+- *launcher*: a command that starts a daemon and a script, such as `gossipd run`.
+- *machine*: a state machine without I/O: it takes an event, and returns the *effects* that its
+  *driver* performs.
+- *finding*, *remedy*: a problem that gossipd reports, and a step that solves it. A remedy can have
+  other words for the page (`page=`).
 """
 
 import importlib

@@ -20,7 +20,7 @@ html_show_sphinx = False
 nitpicky = True
 # Pages that people may have linked to lead to where their subjects are.
 topics = [*manual.ALIASES, *(file.stem for file in manual.pages().values())]
-redirects = {topic: address_of(topic) for topic in topics}
+redirects = {topic: "../" * topic.count("/") + address_of(topic) for topic in topics}
 DECISIONS = {
     "security": (
         "001-plain-links",

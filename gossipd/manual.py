@@ -15,7 +15,13 @@ TOCTREE = re.compile(r"^:caption: (.+)\n([^`]+)", re.MULTILINE)
 # The names of pages in earlier releases, and the pages that have their content now.
 ALIASES = {
     "guide": "guide/one-machine",
-    "performance": "reference/bandwidth",
+    "performance": "reference/training",
+    "bandwidth": "reference/training",
+    "reference/bandwidth": "reference/training",
+    "runs": "reference/scripts",
+    "reference/runs": "reference/scripts",
+    "trial": "reference/scripts",
+    "reference/trial": "reference/scripts",
     "gpu": "operation/operations",
     "reach": "operation/operations",
     "simulator": "operation/failure-detection",

@@ -16,6 +16,7 @@ flower home installing it jobs laboratory matching measurements metrics models o
 own-code performance
 pretrained privacy protocol questions reach reference/api reference/combinations
 reference/command-line reference/configuration reference/events reference/job reference/limits
+reference/bandwidth reference/runs reference/trial runs
 reference/metrics reference/types relays results robustness scripting scripts security simulator
 splits start statistics studies survival systems topologies totals tour training trial tutorial
 upgrading

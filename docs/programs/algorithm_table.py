@@ -31,24 +31,24 @@ COLUMNS = (
     ),
     Column(
         "plan",
-        "A job can have a [plan](bandwidth.md), which compresses its messages.",
+        "A job can have a [plan](training.md#the-plan), which compresses its messages.",
         lambda job: not why_no_plan(job),
     ),
     Column(
         "delay",
         "A built-in job can [overlap communication with training]"
-        "(training.md#overlap-communication-with-training), with `training.delay`.",
+        "(training.md#rounds), with `training.delay`.",
         lambda job: averages_steps(job.message_fields),
     ),
     Column(
         "slow lines",
         "Two partners can [spread an exchange over several rounds]"
-        "(bandwidth.md#a-line-that-is-too-slow-for-a-round).",
+        "(training.md#which-jobs-have-one).",
         lambda job: job.exchanges_over_rounds,
     ),
     Column(
         "idle peers",
-        "A [peer that takes no step](../programming/algorithms.md#peers-that-take-no-step) takes"
+        "A [peer that takes no step](../programming/algorithms.md#what-each-algorithm-does) takes"
         " over its"
         " partners' mean, so that it does not slow their learning.",
         lambda job: mixes_by_graph(job.message_fields),

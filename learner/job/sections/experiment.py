@@ -1,4 +1,4 @@
-"""The section [experiment] of a job: which run of a script it is (docs/reference/runs.md)."""
+"""The section [experiment] of a job: which run of a script it is (docs/reference/scripts.md)."""
 
 from __future__ import annotations
 
