@@ -48,6 +48,7 @@ PORT = 7400  # each host has its own namespace, so it is always free
 START_S = 600.0  # for many processes that import PyTorch at the same time
 POLL_S = 0.5
 MAX_EVENTS = 5000
+LOAD_KERNELS = "from learner.kernels.loading import load; load()"
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +76,9 @@ def measure(run: Run, data: Path, folder: Path, *, has_curves: bool = True) -> F
 
 def _measure_gossipd(run: Run, data: Path, folder: Path, *, has_curves: bool) -> Figures:
     case = CASES[run.case]
-    source = unpack_release(folder / "release") if run.way == RELEASE else ROOT
+    source = _unpack_release(folder / "release") if run.way == RELEASE else ROOT
+    # Otherwise only the first run with each source would wait for the compiler.
+    subprocess.run([*with_program(source), sys.executable, "-P", "-c", LOAD_KERNELS], check=True)
     with ExitStack() as stack:
         if run.is_reference:
             hosts = [Host("127.0.0.1", ())] * run.owners
@@ -151,7 +154,7 @@ def mixed_rounds(history: list[dict[str, Any]]) -> int:
     return sum(row["plan"]["rounds"] if row.get("plan") else 1 for row in rows)
 
 
-def unpack_release(folder: Path) -> Path:
+def _unpack_release(folder: Path) -> Path:
     """Unpack the release without its benchmarks, which would hide this one."""
     folder.mkdir()
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", RELEASE_COMMIT])

@@ -11,9 +11,12 @@ from benchmarks.real_lines import timing
 from benchmarks.real_lines.__main__ import is_due, parse, plan
 from benchmarks.real_lines.lines import upload_mbit
 from benchmarks.real_lines.report import best_of, check, print_report
-from benchmarks.real_lines.runs import FLOWER, GOSSIPD, Figures, Run, record
+from benchmarks.real_lines.runs import FEDAVG, FLOWER, GOSSIPD, RELEASE, Figures, Run, record
+from benchmarks.real_lines.simulated import plan_of, simulate_fedavg, simulate_gossipd
 from benchmarks.real_lines.tasks import MODELS, TASKS, model_bytes
+from benchmarks.real_lines.trial import mixed_rounds
 from gossipd.script.hooks.step_hooks import hook_steps
+from learner.job.planning import Plan
 
 RUN = Run(GOSSIPD, "four", "words", 1000, 100.0, 1)
 CURVE = [(50.0, 70.0), (120.0, 78.0)]
@@ -66,6 +69,74 @@ def test_each_bound_can_be_missed_alone(change, missed):
     (text,) = [each.text for each in check(RUN, results) if not each.holds]
     assert missed in text
     assert not print_report(results)
+
+
+@pytest.mark.parametrize(
+    ("case", "change", "missed"),
+    [
+        ("sixteen", {"share": 0.59}, "of the time in steps"),
+        ("sixteen", {"exchange_bits": 7.1}, "bits a weight"),
+        ("sixteen", {"suspicions": 1}, "suspected 1 times"),
+        ("sixteen", {"score": 75.0}, "ahead of FedAvg with 50 steps"),
+        ("secure", {"share": 0.34}, "of the time in steps"),
+        ("drops", {"taking_part": 0.89}, "takes part in 89%"),
+        ("drops", {"lost_links": 0}, "0 links were lost"),
+        ("drops", {"curves": [CURVE, [(120.0, 75.9)]]}, "2.10 points behind `four`"),
+        ("thirty-two", {"curves": [[(110.0, 72.0), (121.0, 78.0)]]}, "6.00 points behind `four`"),
+        ("two", {"curves": [[(133.0, 77.0)]]}, "after 133 s, and that after 120 s"),
+    ],
+)
+def test_each_bound_of_a_case_can_be_missed_alone(case, change, missed):
+    run = replace(RUN, case=case)
+    good = replace(GOOD, lost_links=18)
+    results = {
+        RUN: GOOD,
+        run: good,
+        replace(run, way=FEDAVG, round_steps=20): replace(GOOD, score=70.0),
+        replace(run, way=FEDAVG, round_steps=50): replace(GOOD, score=76.0),
+    }
+    if case == "two":
+        results[replace(run, way=RELEASE)] = GOOD
+    assert print_report(results)
+    results[run] = replace(good, **change)
+    (text,) = [each.text for each in check(run, results) if not each.holds]
+    assert missed in text
+
+
+def test_an_owner_takes_part_only_in_the_rounds_whose_steps_were_averaged():
+    mixed = {"mixed": 3, "own_weight": 0.25}
+    history = [
+        mixed,
+        {"exchange_round": 3},
+        mixed | {"plan": {"rounds": 2}},
+        {"mixed": 0, "own_weight": 1.0},
+        {"mixed": 3, "own_weight": 0.0, "plan": {"rounds": 2}},
+        mixed | {"merged": 0},
+    ]
+    assert mixed_rounds(history) == 3
+
+
+def test_fedavg_gets_at_least_gossipds_time_and_is_repeated_if_that_changes(tmp_path):
+    own = replace(RUN, case="two", task="transformer", steps=10)
+    run = replace(own, way=FEDAVG, round_steps=2)
+    with torch.random.fork_rng(devices=[]):
+        figures = simulate_fedavg(run, tmp_path, within_s=5.0)
+    assert (figures.steps, figures.total_s) == (4, pytest.approx(2 * (0.2 + 3.2 + 0.8)))
+    file = tmp_path / "results.jsonl"
+    assert not is_due(run, file, again=False)
+    record(file, run, figures)
+    for total_s, is_repeated in [(8.0, False), (9.0, True)]:
+        record(file, own, replace(GOOD, total_s=total_s))
+        assert is_due(run, file, again=False) == is_repeated
+
+
+def test_the_laboratory_has_the_daemons_plan_and_the_time_of_its_bytes(tmp_path):
+    assert plan_of(replace(RUN, case="thirty-two")) == Plan((3.0,) * 32, rounds=2)
+    figures = simulate_gossipd(
+        replace(RUN, case="two", task="transformer", steps=20), tmp_path, tmp_path
+    )
+    assert figures.total_s == pytest.approx(2.0 + 2 * 0.1 * figures.exchange_bits)
+    assert figures.curves[0][-1] == (figures.total_s, figures.score)
 
 
 def test_a_finished_run_is_not_repeated_unless_it_is_a_reference_with_a_plan(tmp_path):
