@@ -15,6 +15,7 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from statistics import median_high, median_low
 
 from msgspec.structs import replace as replace_fields
@@ -23,6 +24,7 @@ from learner.job import damping
 from learner.job.member_state import MemberState, credible, rate_of
 from learner.job.planning import ENOUGH_BITS, Owner, Plan, Workload, last_bits
 from learner.job.plans import Turn, next_turn, plan_turn
+from learner.job.sections.plan import MAX_BITS
 from learner.job.settings import Job
 from learner.slices.assignment import SLOW_SHARE, assign
 from learner.slices.history import Entry, Head, Member, Report, count_parts, digest_of
@@ -188,25 +190,28 @@ def _plan(
     """Return the bits of each member's changes, or {} for whole models; and the next turn."""
     count = len(members)
     times = Owner(report.steps_s, report.work_s, whole_work_s=report.whole_work_s)
-    # Without a measured speed, an unmeasured line counts as unlimited.
-    usual_rate = median_high(rates.values() or [1.0]) if report.speed else math.inf
+    usual_rate = median_high(rates.values() or [math.inf])
     owners = []
     for member in members:
         # A member gets its slice from each other member, and then sends it to each. One with a
         # small slice has to send its changes and to get the results instead.
         share = max(reducers.count(member) / len(reducers), 1 / count)
         owners.append(replace(times, rate=rates.get(member, usual_rate), saving=1 / (2 * share)))
-    if report.speed:
-        factor = report.speed / min(owner.speed(terms.workload) for owner in owners)
-        owners = [replace(owner, rate=factor * owner.rate) for owner in owners]
-    bits, turn = plan_turn(
+    plan_for = partial(
+        plan_turn,
         terms.job,
         terms.workload,
-        owners,
         follows_plan=report.follows_plan,
         overlap=last_turn.overlap,
         rounds_left=rounds_left,
     )
+    bits, turn = plan_for(owners)
+    if report.speed and rates:
+        # A short wait may be a burst of a limited line. It ends no history, unless the rates agree.
+        finest = (MAX_BITS,) * len(bits)
+        factor = report.speed / min(owner.speed(terms.workload) for owner in owners)
+        bits, turn = plan_for([replace(owner, rate=factor * owner.rate) for owner in owners])
+        bits = bits or finest
     return dict(zip(members, bits, strict=False)), turn
 
 

@@ -12,7 +12,8 @@ Rules kept here:
   fast. If a whole message then shows that the line is slow, the next transfers that look like
   bursts are not recorded. Their number doubles each time this happens;
 - a change of a slice is timed from its offer on. A small one arrives together with its offer, on
-  any line, so it is recorded only if it was slow all the same.
+  any line, so it is recorded only if it was slow all the same. If such changes seem to have room
+  to spare, new probes tell whether the lines have become quick.
 """
 
 from __future__ import annotations
@@ -69,6 +70,7 @@ class LineRates:
         self._whole_bytes = message_bytes
         self._max_probe_bytes = min(message_bytes, MAX_PROBE_BYTES)
         self._lines: dict[str, _Line] = {}
+        self._doubts = 0  # the calls of `doubt`
 
     def of(self, peers: Iterable[str]) -> dict[str, float]:
         """Return the rates of those peers that have one."""
@@ -115,6 +117,14 @@ class LineRates:
                 if peer not in self._lines:
                     nursery.start_soon(self._probe, peer)
 
+    async def doubt(self, peers: Iterable[str]) -> None:
+        """Measure the peers anew in the 1st, 2nd, 4th, 8th… call, because they may be faster."""
+        self._doubts += 1
+        if self._doubts.bit_count() == 1:
+            async with trio.open_nursery() as nursery:
+                for peer in peers:
+                    nursery.start_soon(self._probe, peer)
+
     def provide(self, stream: str) -> Blob:
         """Return the probe that a neighbour requests. Raises FetchFailed."""
         size = stream.removeprefix(f"{PROBE} ")
@@ -123,7 +133,7 @@ class LineRates:
         return Blob(0, "", 0, bytes(int(size)))  # zeros, without a round, a layout or a weight
 
     async def _probe(self, peer: str) -> None:
-        """Download probes of growing size from a peer, and record the rate of the last probe."""
+        """Download probes of growing size from a peer, and begin its rates with the last one."""
         size = min(FIRST_PROBE_BYTES, self._max_probe_bytes)
         try:
             while (took_s := await self._time_of(peer, size)) < PROBE_S:
@@ -135,6 +145,7 @@ class LineRates:
                 took_s = min(took_s, await self._time_of(peer, size))
         except FetchFailed:
             return  # the next round tries again
+        self.forget(peer)
         self.add(peer, size, took_s)
 
     async def _time_of(self, peer: str, size: int) -> float:

@@ -136,6 +136,13 @@ def test_the_measured_wait_decides_the_turn_whatever_the_single_changes_showed(l
     assert (head.bits, head.turn.span) == (3.0, span)
 
 
+@pytest.mark.parametrize(("line", "bits"), [(LINE, 8.0), (1000 * LINE, 0.0)])
+def test_a_short_wait_ends_a_history_only_if_the_rates_agree(line, bits):
+    report = replace(REPORT, speed=1e4)
+    head = after(entry_of(head_of("abcd"), lines=dict.fromkeys("abcd", line), report=report))
+    assert head.bits == bits
+
+
 def test_the_member_that_has_waited_least_shows_the_speed_of_the_lines():
     assert joined([Report(speed=2.0), Report(speed=6.0), Report()]).speed == 6.0
 

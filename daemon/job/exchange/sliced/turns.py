@@ -25,6 +25,7 @@ from daemon.job.state.trust import NOT_FINITE
 from gossipd.api.metrics import ExchangePlan
 from learner.job.forms import MixingRow
 from learner.job.plans import Turn
+from learner.job.sections.plan import MAX_BITS
 from learner.protocol.messages import LocalDone, Mixed
 from learner.protocol.slices import FoundHistory, JointStateMoved, SliceReduced, SlicesEncoded
 from learner.slices import commands, events
@@ -221,6 +222,8 @@ class SlicedTurns:
         if has_steps and has_all and not head.is_first:
             bits = min(member.bits for member in head.members.values())
             self._times.on_sliced(bits=bits, waited_s=measured.waited_s)
+            if bits == MAX_BITS and not self._setup.job.plan.is_fixed:
+                self._setup.nursery.start_soon(self._rates.doubt, self.partners)
         self._times.on_turn(trio.current_time() - measured.began, smallest_bytes=0)
         assert driver.machine.head is not None
         return driver.machine.head
