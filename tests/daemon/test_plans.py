@@ -349,6 +349,18 @@ async def test_a_blocked_member_gets_no_message(peers):
         assert [owner.rows[-2]["mixed"] for owner in (first, second, blocked)] == [1, 2, 1]
 
 
+async def test_partners_know_each_others_round_when_a_history_ends_after_a_long_turn(peers):
+    plan = {"bits": 3.0, "rounds": 3}
+    network = Network(lines_of("abc"), rounds=21, plan=plan, training={"min_peers": 2})
+    first, second, blocked = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await first.peer.until(lambda: first.peer.progress.position.round >= 4)
+        await first.peer.job.block(blocked.peer.id, True)
+        await finish(network.owners, 3000)
+        assert all(row["mixed"] for row in second.rows)
+
+
 @pytest.mark.quick
 async def test_a_partner_that_plans_nothing_is_mixed_in_every_round(peers, monkeypatch):
     network = Network(lines_of("abc"), rounds=5)

@@ -136,9 +136,11 @@ class SlicedTurns:
         """Return the next turn of this peer's history; None if it has none."""
         driver = self._driver
         self._measured = _Measured()
+        # No announcement tells the neighbours the round of an entry, nor that of the last one.
+        if driver.machine.head is not None:
+            self._local.send_state()
         if (exchange := driver.machine.exchange) is None:
             return None
-        self._local.send_state()  # no announcement tells the neighbours this peer's round
         driver.observe()
         driver.handle(events.Begin())
         await self._work_until(lambda: driver.work is not None)
