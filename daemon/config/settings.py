@@ -92,7 +92,7 @@ class OverlaySettings:
         0.0, "the same for models from neighbours", minimum=0, maximum=1_000_000
     )
     relay: int = setting(
-        1280,
+        256,
         "how many connections this peer passes on at a time between members that cannot reach each"
         " other; it cannot read them; 0: none",
         minimum=0,

@@ -148,8 +148,7 @@ some commands lag by {local_peer.GATHER_PER_MEMBER_S * 1000:g} ms for each membe
 at most {local_peer.MAX_GATHER_S:g} s for each step |
 | the notices of one job | {amount(notice_table.MAX_BYTES)} of text; \
 {notice_table.MAX_TOPICS} topics of a member | further ones are ignored, and the log says so |
-| sites behind one [relay](../operation/relays.md#limits) | about 40; 16 with totals or secure \
-aggregation \
+| sites behind one [relay](../operation/relays.md#limits) | about 200; 36 if all link with each other \
 (computed from its connections) | calls go to the next relay or fail, and `doctor` reports missing \
 links; raise `--connections` |
 | members with gossipd 0.3.0 or earlier | about 4,000 notices (not measured) | \

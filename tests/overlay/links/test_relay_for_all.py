@@ -4,7 +4,6 @@ import random
 from contextlib import AsyncExitStack
 
 from cli.peer import relay as relay_command
-from daemon.config.settings import OverlaySettings
 from daemon.job.exchange.links_to_all import OVERDUE_S
 from learner.job.plans import MAX_OWNERS
 from overlay.addresses import NOWHERE
@@ -80,5 +79,5 @@ def test_a_relay_with_its_default_limits_links_all_owners_at_once(network, run):
     run(main)
 
 
-def test_daemons_and_relays_have_the_overlays_limit():
-    assert OverlaySettings().relay == relay_command.CONNECTIONS == RELAYED > CONNECTIONS
+def test_the_relay_command_has_the_overlays_limit():
+    assert relay_command.CONNECTIONS == RELAYED > CONNECTIONS
