@@ -415,6 +415,12 @@ def test_a_missed_entry_is_replayed_in_place_of_a_turn(play):
     play.commit()
 
 
+def test_a_replay_does_not_wait_for_a_reducer_that_lacks_its_own_result(play):
+    """It has restarted, and is at the head before."""
+    play.tell(b=play.ahead(), c=Status(play.head.parent, True))
+    assert play.sources() == {0: "b", 1: "b", 2: "b"}
+
+
 def test_a_late_member_encodes_nothing_for_an_entry_that_exists(play):
     play.tell(b=play.ahead())
     play.train()
@@ -479,6 +485,12 @@ def test_a_group_does_not_follow_a_single_member_for_one_more_slice(play):
     play.tell(c=status_at(play.foreign(training=play.head.training + 1)))
     play.train()
     play.answer(events.Encode)
+
+
+def test_a_member_that_is_alone_follows_a_history_with_one_more_slice(play):
+    play.tell(b=None, c=status_at(play.foreign(training=play.head.training + 1)))
+    play.train()
+    assert [fetch.peer for fetch in play.wanted(STATE)] == ["c"]
 
 
 def test_after_a_download_a_member_neither_contributes_nor_reduces(play):
