@@ -398,7 +398,7 @@ class Machine:
 
     def _on_taken(self, phase: Taking, now: float, *, is_valid: bool) -> None:
         if not is_valid:
-            self.neighbours.on_failed(phase.download.donor, now)
+            self.neighbours.on_misled(phase.download.donor, now)
             self.phase = phase.download
             return
         head = phase.head

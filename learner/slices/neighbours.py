@@ -11,7 +11,8 @@ Rules kept here:
 - a history's first exchange waits for all its founders, unless their downloads fail;
 - the history with the best outlook wins. A member that is alone adds nothing to its outlook, so a
   large group never follows a single member for the sake of one slice;
-- a neighbour whose state was worse than its status is not followed again until it has been in step;
+- a neighbour whose state was invalid, or worse than its status, is neither followed nor awaited
+  until it has been in step;
 - after a failed transfer, a neighbour is neither asked nor awaited for a moment. That moment
   doubles until a transfer succeeds, or the link is new. So one failure excludes nobody, and a
   neighbour whose transfers keep failing stops nobody.
@@ -107,7 +108,7 @@ class Neighbours:
         self._elsewhere.clear()
 
     def on_misled(self, peer: str, now: float) -> None:
-        """A donor's history is not better than this peer's."""
+        """A donor's state was invalid, or its history is not better than this peer's."""
         self._misleading.add(peer)
         self._fail(peer, now, MAX_RETRY_S)
 
@@ -191,7 +192,7 @@ class Neighbours:
             counts = self._exchanges_behind
             catching_up = self.catching_up(head, chain)
             expected.update(peer for peer in catching_up if counts[peer] >= MAX_EXCHANGES_BEHIND)
-        expected &= self.usable
+        expected &= self.usable - self._misleading
         if self.observed.is_held:
             expected.update(head.members)
         return frozenset(expected - {self._me})

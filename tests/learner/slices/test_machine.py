@@ -540,6 +540,17 @@ def test_a_neighbour_whose_status_has_misled_is_not_followed_again(play):
     assert not play.wanted(STATE)
 
 
+def test_a_donor_whose_state_was_invalid_is_not_followed_again(play):
+    head = play.foreign(training=10**6)
+    play.tell(c=status_at(head))
+    play.train()
+    download(play, head)
+    play.answer(events.Take, events.Taken(is_valid=False))
+    play.encode()
+    play.wait(1000)
+    assert not play.wanted(STATE)
+
+
 def test_the_state_is_not_given_while_the_learner_changes_it(play):
     assert play.machine.head_to_give is play.head
     play.tell(b=play.ahead())
@@ -572,6 +583,14 @@ def test_the_first_exchange_waits_for_a_founder_unless_its_download_fails():
     play.tell(c=OUTSIDE)
     play.wait(GRACE_S)
     assert play.reduce() == "ab"
+
+
+def test_the_first_exchange_does_not_wait_for_a_founder_that_has_misled():
+    play = Play(is_first=True)
+    play.tell(c=Status("other", True, 1, outlook=10**6))
+    download(play, play.head)
+    play.wait(1000)
+    assert play.machine.expected == {"b"}
 
 
 @pytest.mark.parametrize(("round", "keeps_turn"), [(1, True), (2, False)])
