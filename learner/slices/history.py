@@ -26,6 +26,7 @@ MAX_PARTS = 96
 MIN_PART_WEIGHTS = 1024
 MAX_MEMBERS = 2 * MAX_OWNERS  # more may join during the exchange that ends a history
 MAX_ENTRIES = 16  # the most entries that a member keeps
+MIN_SPEED = 1e-100  # far below any real `Report.speed`; a plan's quotients are still finite
 
 Name = Annotated[str, Meta(max_length=64)]  # of a member; or a digest
 Count = Annotated[int, Meta(ge=0, lt=2**53)]
@@ -62,6 +63,10 @@ class Report(_Struct, frozen=True):
     # Of its last exchanges: the fewest bits a weight that a member sent, for each second that this
     # member waited. 0 if that is not known.
     speed: Annotated[float, Meta(ge=0, lt=1e9)] = 0.0
+
+    def __post_init__(self) -> None:
+        if 0 < self.speed < MIN_SPEED:
+            raise ValueError("speed out of range")
 
 
 class ChangeHeader(_Struct, frozen=True):

@@ -1,11 +1,13 @@
 """The machine's rules, one at a time. Member `a` is the machine, and the test plays the others."""
 
+import struct
+
 import pytest
 from msgspec.structs import replace
 
 from learner.job.member_state import MemberState
 from learner.job.plans import Turn
-from learner.slices import commands, events
+from learner.slices import codec, commands, events
 from learner.slices.events import CHANGE, RESULT, STATE, Fetch, JointState
 from learner.slices.history import (
     MAX_ENTRIES,
@@ -226,6 +228,14 @@ def test_an_invalid_result_is_not_counted_but_kept_for_those_that_replay(play):
     play.commit(rejected=frozenset([1]))
     assert "b" not in play.head.reducers
     assert play.machine.result(digest, 1) is not None
+
+
+def test_a_speed_from_which_no_plan_follows_is_invalid():
+    data = codec.pack(ChangeHeader(Report(speed=1.0), 2), b"")
+    tiny = data.replace(struct.pack(">d", 1.0), struct.pack(">d", 5e-324))
+    assert codec.unpack(data, ChangeHeader)[0].report.speed == 1.0
+    with pytest.raises(ValueError, match="damaged"):
+        codec.unpack(tiny, ChangeHeader)
 
 
 # Missing members.
