@@ -69,10 +69,12 @@ async def test_a_result_that_is_passed_on_needs_its_reducers_signature(peers, mo
     passed_on_by = []
 
     def alter_first(transfers, header, fetch, reducer):
+        if transfers.id_of(fetch.peer) == reducer:
+            return verify(transfers, header, fetch, reducer)
         if not passed_on_by:
             header = msgspec.structs.replace(header, contributors=header.contributors[1:])
         passed_on_by.append(transfers.id_of(fetch.peer))
-        verify(transfers, header, fetch, reducer)
+        return verify(transfers, header, fetch, reducer)
 
     monkeypatch.setattr(Transfers, "_verify", alter_first)
     async with peers(certified=True) as start:
@@ -103,3 +105,25 @@ async def test_owners_that_are_ahead_in_a_worse_fork_go_back(peers):
         assert (rounds[-1], last.rows[-1]["mixed"], last.script.peer.round) == (40, 4, 40)
         assert last.peer.progress.checkpoint.round == 40
         assert [row["round"] for row in first.all_rows] == list(range(1, 41))
+
+
+async def test_a_reducers_wrong_signature_is_not_blamed_on_those_that_pass_it_on(
+    peers, monkeypatch
+):
+    network = Network(lines_of("abcd"), rounds=16, training={"min_peers": 2})
+    first, *_, last = network.owners
+    signed = Transfers.signed
+
+    def sign_another_slice(transfers, result, head, number):
+        is_faulty = transfers._local is first.peer.job.local and 4 <= head.round < 8
+        return signed(transfers, result, head, number + is_faulty)
+
+    monkeypatch.setattr(Transfers, "signed", sign_another_slice)
+    async with peers(certified=True) as start:
+        await begin(start, network.owners)
+        await reach(first, 4)
+        await befall(start, network.owners, "cut", 12.0)
+        await end(network.owners)
+        refused = [event for owner in network.owners for event in owner.peer.saw("peer.refused")]
+        assert {event["peer"] for event in refused} == {first.peer.id}
+        assert last.rows[-2]["mixed"] == 3

@@ -7,7 +7,7 @@
 
 Rules kept here:
 - a request waits until its blob exists. The receiver ends it when it no longer needs the blob;
-- a result that another member passes on must have its reducer's signature;
+- a result must have its reducer's signature, so that any member can pass it on;
 - beside other partners, a transfer below MIN_RATE is given up, and its connection counts as slow.
 """
 
@@ -152,11 +152,11 @@ class Transfers:
     async def _fetch_result(self, peer: str, fetch: Fetch) -> Result:
         data, _ = await self._download(peer, f"{RESULT} {fetch.digest} {fetch.slice}")
         header, payload = codec.unpack(data, ResultHeader)
+        # The signature comes first, because the head may change while the payload is hashed.
+        if (exchange := self._machine().exchange) is not None:
+            self._verify(header, fetch, self.id_of(exchange.head.reducers[fetch.slice]))
         if await _sha256(payload) != header.sha256:
             raise ValueError("it has another hash")
-        exchange = self._machine().exchange
-        if exchange is not None and (reducer := exchange.head.reducers[fetch.slice]) != fetch.peer:
-            self._verify(header, fetch, self.id_of(reducer))
         return Result(header, payload)
 
     async def _fetch_state(self, peer: str, fetch: Fetch) -> JointState:
