@@ -10,15 +10,22 @@ import gossipd
 from daemon.job.exchange.sliced.transfers import Transfers
 from daemon.job.monitors import evaluator
 from learner.protocol.messages import HARMS
-from tests.daemon.test_healing import befall, downloads, end, reach, whole_exchanges
+from overlay.machine.reach import Reach
+from tests.daemon.test_healing import befall, downloads, end, reach, unlink_a_and_c, whole_exchanges
 from tests.daemon.test_plans import (
     Network,
     lines_of,
     small_model,  # noqa: F401 (a fixture)
 )
-from tests.daemon.unreliable_peers import begin
+from tests.daemon.unreliable_peers import begin, finish
 
 pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
+
+
+@pytest.fixture
+def no_relays(monkeypatch):
+    """So that a pair that cannot dial each other has no link."""
+    monkeypatch.setattr(Reach, "_relays_to", lambda reach, target: [])
 
 
 async def test_a_row_has_the_partners_weights_and_the_consensus_distance(peers):
@@ -127,3 +134,22 @@ async def test_a_reducers_wrong_signature_is_not_blamed_on_those_that_pass_it_on
         refused = [event for owner in network.owners for event in owner.peer.saw("peer.refused")]
         assert {event["peer"] for event in refused} == {first.peer.id}
         assert last.rows[-2]["mixed"] == 3
+
+
+def partners_of(rows):
+    return {peer for row in rows for peer, weight in row["weights"].items() if weight}
+
+
+@pytest.mark.usefixtures("no_relays")
+async def test_a_block_holds_without_a_link_to_the_blocked_member(peers):
+    network = Network(lines_of("abc"), rounds=16, training={"min_peers": 2})
+    first, second, blocked = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 3)
+        await first.peer.job.block(blocked.peer.id, True)
+        await reach(first, 5)
+        before = len(first.rows)
+        await unlink_a_and_c(start, 120.0)
+        await finish(network.owners, 3000)
+        assert partners_of(first.rows[before:]) == {second.peer.id}

@@ -395,7 +395,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
 class InHistory(Packed, frozen=True, tag="history"):
     """The sender's `status` in the sliced exchange (`learner.slices`). Since SLICES_SINCE.
 
-    `blocked` has the linked members that its owner has blocked, and `unlinked` is as in
+    `blocked` has the live members that its owner has blocked, and `unlinked` is as in
     `Conditions`. Both have the beginnings of ids.
     """
 

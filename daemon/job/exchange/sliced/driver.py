@@ -21,7 +21,7 @@ from daemon.job.state.messages import InHistory, TrainState
 from daemon.job.state.waiting import MIN_PATIENCE_S, SILENT_S
 from learner.job.sections.plan import SLICES_SINCE
 from learner.slices import events
-from learner.slices.history import OUTSIDE, Status
+from learner.slices.history import MAX_MEMBERS, OUTSIDE, Status
 from learner.slices.kept_entries import ENTRIES_FOR_ABSENT
 from learner.slices.machine import Machine
 from learner.slices.succession import Terms
@@ -183,7 +183,9 @@ class Driver:
         """Send the status to the neighbours that may train with this peer, and lack it."""
         local = self._local
         overlay = local.overlay
-        blocked = tuple(sorted(short(peer) for peer in overlay.links if local.trust.blocks(peer)))
+        # Also those without a link, because their changes would arrive in the others' results.
+        members = (entry.peer_id for entry in overlay.members.live())
+        blocked = tuple(map(short, filter(local.trust.blocks, members)))[:MAX_MEMBERS]
         note = InHistory(self._setup.run, self.machine.status, blocked, self.unlinked)
         if note != self._note:
             self._note = note
