@@ -5,6 +5,7 @@ import math
 
 import msgspec
 import pytest
+import trio
 
 import gossipd
 from daemon.job.exchange.sliced.transfers import Transfers
@@ -153,3 +154,24 @@ async def test_a_block_holds_without_a_link_to_the_blocked_member(peers):
         await unlink_a_and_c(start, 120.0)
         await finish(network.owners, 3000)
         assert partners_of(first.rows[before:]) == {second.peer.id}
+
+
+@pytest.mark.usefixtures("no_relays")
+@pytest.mark.parametrize("is_link_down", [False, True])
+async def test_compression_resumes_after_a_block_is_removed(peers, is_link_down):
+    """The note of the blocked member has arrived during the block. And the third member, if its
+    link is down, misses the status that withdraws the block."""
+    network = Network(lines_of("abc"), rounds=20, training={"min_peers": 2})
+    first, blocked, last = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 3)
+        await first.peer.job.block(blocked.peer.id, True)
+        await reach(first, 7)
+        async with trio.open_nursery() as nursery:
+            if is_link_down:
+                nursery.start_soon(unlink_a_and_c, start, 2.0)
+            await trio.sleep(0.5)
+            await first.peer.job.block(blocked.peer.id, False)
+        await end(network.owners)
+        assert (last.rows[-2]["mixed"], last.rows[-2]["plan"]["bits"] > 0) == (2, True)

@@ -25,6 +25,7 @@ class PartnerNotes:
     def __init__(self, local: LocalPeer, *, run: str, rounds: int) -> None:
         """Begin with the notes that have arrived while this peer's learner started."""
         self._local = local
+        self._run = run
         self._rounds = rounds
         self.newest: dict[str, Conditions] = {}
         self.impossible: set[str] = set()  # the senders whose newest note has an impossible round
@@ -32,9 +33,13 @@ class PartnerNotes:
         self._earlier: dict[str, Conditions] = {}
         # The members that are known to use a plan: they have sent a note since their last restart.
         self.with_plan: set[str] = set()
-        for peer in local.view.states():
-            note = local.view.conditions(peer)
-            if note and note.run == run and self._is_possible(peer, note):
+        self.add_missed(local.view.states())
+
+    def add_missed(self, peers: Iterable[str]) -> None:
+        """Take the notes that only the view has got, as while their senders were blocked."""
+        for peer in peers:
+            note = None if self.has_heard(peer) else self._local.view.conditions(peer)
+            if note and note.run == self._run and self._is_possible(peer, note):
                 self.newest[peer] = note
                 self.with_plan.add(peer)
 

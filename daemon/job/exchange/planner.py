@@ -519,6 +519,7 @@ class Planner:
             while True:
                 self._driver.refresh()
                 partners = self._partners()
+                notes.add_missed(partners)
                 # A member that has become a partner during this turn may wait for this peer's note.
                 # The note ends that wait, but does not name the member, who enters a turn later.
                 self.send_conditions([peer for peer in partners if peer not in self._informed])

@@ -47,7 +47,8 @@ class Driver:
         self.transfers = Transfers(
             setup, terms, lambda: self.machine, gathering, rates, on_event=self.handle
         )
-        self._told: dict[str, InHistory] = {}  # by neighbour, unless that is the default
+        # The last note to each neighbour that has got any; None if a lost link may have dropped it.
+        self._told: dict[str, InHistory | None] = {}
         self._note = InHistory(setup.run)
         self._is_watching = False
         self._stepped = trio.lowlevel.ParkingLot()
@@ -92,7 +93,8 @@ class Driver:
 
     def on_linked(self, peer: str) -> None:
         """Repeat the status for a neighbour that may have missed it."""
-        self._told.pop(peer, None)
+        if peer in self._told:
+            self._told[peer] = None
         self._tell_all()
 
     def refresh(self) -> None:
