@@ -12,6 +12,7 @@ from daemon.job.exchange.sliced.transfers import Transfers
 from daemon.job.monitors import evaluator
 from learner.protocol.messages import HARMS
 from overlay.machine.reach import Reach
+from overlay.wire.messages import Want
 from tests.daemon.test_healing import befall, downloads, end, reach, unlink_a_and_c, whole_exchanges
 from tests.daemon.test_plans import (
     Network,
@@ -175,3 +176,25 @@ async def test_compression_resumes_after_a_block_is_removed(peers, is_link_down)
             await first.peer.job.block(blocked.peer.id, False)
         await end(network.owners)
         assert (last.rows[-2]["mixed"], last.rows[-2]["plan"]["bits"] > 0) == (2, True)
+
+
+async def test_a_donor_makes_one_copy_of_its_state_for_all_that_fetch_it(peers):
+    """Each has 6 bytes a weight. Founders with different models all fetch from the same one."""
+    network = Network(lines_of("abcd"), rounds=12)
+    first, *others = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 3)
+        planner = first.peer.job._supervisor.current.exchange.planner
+        want = Want(0, first.peer.job.run, "state none", 0)
+        blobs = []
+
+        async def fetch(owner):
+            blobs.append(await planner.provide(owner.peer.id, want))
+
+        async with trio.open_nursery() as nursery:
+            for owner in others:
+                nursery.start_soon(fetch, owner)
+        assert len({id(blob.data) for blob in blobs}) == 1
+        await end(network.owners)
+        assert planner._driver.transfers._given_state is None

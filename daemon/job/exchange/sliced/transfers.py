@@ -83,6 +83,9 @@ class Transfers:
         self._scopes: dict[Fetch, trio.CancelScope] = {}
         self._changed = trio.lowlevel.ParkingLot()  # for the requests that wait
         self._last_served: tuple[Result, Blob] | None = None  # all members ask for the same one
+        # Founders all ask one donor. So they share one copy of its state, until its head changes.
+        self._given_state: tuple[Head, Blob] | None = None
+        self._copying_state = trio.Lock()
         self._ids: dict[str, str] = {}  # by their beginnings
 
     def id_of(self, name: str) -> str:
@@ -237,6 +240,8 @@ class Transfers:
     def on_changed(self) -> None:
         """The machine may have a blob for which a request waits."""
         self._changed.unpark_all()
+        if self._given_state and self._given_state[0] is not self._machine().head_to_give:
+            self._given_state = None
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests, when it exists. Raises FetchFailed."""
@@ -279,9 +284,18 @@ class Transfers:
 
     async def _state(self, head: Head, *, has_state: bool) -> Blob | None:
         """Return None if the learner has gone on to the next head meanwhile."""
-        setup = self._setup
         if has_state:
             return self._blob(codec.trailer_of(head), head.digest, has_state)
+        async with self._copying_state:
+            if self._given_state is not None:
+                return self._given_state[1]
+            blob = await self._copy_state(head)
+            if blob is not None and self._machine().head_to_give is head:
+                self._given_state = head, blob
+            return blob
+
+    async def _copy_state(self, head: Head) -> Blob | None:
+        setup = self._setup
         command = GiveJointState(head.state, codec.trailer_of(head))
         try:
             # Cancelling a command kills the learner, and the neighbour can cancel its request. So
@@ -293,7 +307,7 @@ class Transfers:
             if isinstance(error, LearnerFailed) and self._machine().head_to_give is not head:
                 return None
             raise FetchFailed(str(error)) from None
-        return self._blob(data, head.digest, has_state)
+        return self._blob(data, head.digest)
 
     def _blob(self, data: bytes | Buffer, *identity: object) -> Blob:
         """Equal blobs get the same name, so that a transfer can continue over a new link."""
