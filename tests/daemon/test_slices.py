@@ -5,20 +5,29 @@ import math
 
 import msgspec
 import pytest
+import trio
 
 import gossipd
 from daemon.job.exchange.sliced.transfers import Transfers
 from daemon.job.monitors import evaluator
 from learner.protocol.messages import HARMS
-from tests.daemon.test_healing import befall, downloads, end, reach, whole_exchanges
+from overlay.machine.reach import Reach
+from overlay.wire.messages import Want
+from tests.daemon.test_healing import befall, downloads, end, reach, unlink_a_and_c, whole_exchanges
 from tests.daemon.test_plans import (
     Network,
     lines_of,
     small_model,  # noqa: F401 (a fixture)
 )
-from tests.daemon.unreliable_peers import begin
+from tests.daemon.unreliable_peers import begin, finish
 
 pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
+
+
+@pytest.fixture
+def no_relays(monkeypatch):
+    """So that a pair that cannot dial each other has no link."""
+    monkeypatch.setattr(Reach, "_relays_to", lambda reach, target: [])
 
 
 async def test_a_row_has_the_partners_weights_and_the_consensus_distance(peers):
@@ -69,10 +78,12 @@ async def test_a_result_that_is_passed_on_needs_its_reducers_signature(peers, mo
     passed_on_by = []
 
     def alter_first(transfers, header, fetch, reducer):
+        if transfers.id_of(fetch.peer) == reducer:
+            return verify(transfers, header, fetch, reducer)
         if not passed_on_by:
             header = msgspec.structs.replace(header, contributors=header.contributors[1:])
         passed_on_by.append(transfers.id_of(fetch.peer))
-        verify(transfers, header, fetch, reducer)
+        return verify(transfers, header, fetch, reducer)
 
     monkeypatch.setattr(Transfers, "_verify", alter_first)
     async with peers(certified=True) as start:
@@ -103,3 +114,87 @@ async def test_owners_that_are_ahead_in_a_worse_fork_go_back(peers):
         assert (rounds[-1], last.rows[-1]["mixed"], last.script.peer.round) == (40, 4, 40)
         assert last.peer.progress.checkpoint.round == 40
         assert [row["round"] for row in first.all_rows] == list(range(1, 41))
+
+
+async def test_a_reducers_wrong_signature_is_not_blamed_on_those_that_pass_it_on(
+    peers, monkeypatch
+):
+    network = Network(lines_of("abcd"), rounds=16, training={"min_peers": 2})
+    first, *_, last = network.owners
+    signed = Transfers.signed
+
+    def sign_another_slice(transfers, result, head, number):
+        is_faulty = transfers._local is first.peer.job.local and 4 <= head.round < 8
+        return signed(transfers, result, head, number + is_faulty)
+
+    monkeypatch.setattr(Transfers, "signed", sign_another_slice)
+    async with peers(certified=True) as start:
+        await begin(start, network.owners)
+        await reach(first, 4)
+        await befall(start, network.owners, "cut", 12.0)
+        await end(network.owners)
+        refused = [event for owner in network.owners for event in owner.peer.saw("peer.refused")]
+        assert {event["peer"] for event in refused} == {first.peer.id}
+        assert last.rows[-2]["mixed"] == 3
+
+
+def partners_of(rows):
+    return {peer for row in rows for peer, weight in row["weights"].items() if weight}
+
+
+@pytest.mark.usefixtures("no_relays")
+async def test_a_block_holds_without_a_link_to_the_blocked_member(peers):
+    network = Network(lines_of("abc"), rounds=16, training={"min_peers": 2})
+    first, second, blocked = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 3)
+        await first.peer.job.block(blocked.peer.id, True)
+        await reach(first, 5)
+        before = len(first.rows)
+        await unlink_a_and_c(start, 120.0)
+        await finish(network.owners, 3000)
+        assert partners_of(first.rows[before:]) == {second.peer.id}
+
+
+@pytest.mark.usefixtures("no_relays")
+@pytest.mark.parametrize("is_link_down", [False, True])
+async def test_compression_resumes_after_a_block_is_removed(peers, is_link_down):
+    """The note of the blocked member has arrived during the block. And the third member, if its
+    link is down, misses the status that withdraws the block."""
+    network = Network(lines_of("abc"), rounds=20, training={"min_peers": 2})
+    first, blocked, last = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 3)
+        await first.peer.job.block(blocked.peer.id, True)
+        await reach(first, 7)
+        async with trio.open_nursery() as nursery:
+            if is_link_down:
+                nursery.start_soon(unlink_a_and_c, start, 2.0)
+            await trio.sleep(0.5)
+            await first.peer.job.block(blocked.peer.id, False)
+        await end(network.owners)
+        assert (last.rows[-2]["mixed"], last.rows[-2]["plan"]["bits"] > 0) == (2, True)
+
+
+async def test_a_donor_makes_one_copy_of_its_state_for_all_that_fetch_it(peers):
+    """Each has 6 bytes a weight. Founders with different models all fetch from the same one."""
+    network = Network(lines_of("abcd"), rounds=12)
+    first, *others = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 3)
+        planner = first.peer.job._supervisor.current.exchange.planner
+        want = Want(0, first.peer.job.run, "state none", 0)
+        blobs = []
+
+        async def fetch(owner):
+            blobs.append(await planner.provide(owner.peer.id, want))
+
+        async with trio.open_nursery() as nursery:
+            for owner in others:
+                nursery.start_soon(fetch, owner)
+        assert len({id(blob.data) for blob in blobs}) == 1
+        await end(network.owners)
+        assert planner._driver.transfers._given_state is None
