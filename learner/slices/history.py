@@ -222,5 +222,10 @@ class Status(_Struct, frozen=True):
     unreached: Slices = frozenset()  # the slices whose result it does not expect from the reducer
     held: Slices = frozenset()  # the results that it has, among those that are unreached anywhere
 
+    def has_result(self, digest: str, number: int) -> bool:
+        """Whether the member claims to have a slice's result for a head."""
+        is_held = self.head == digest and number in self.held
+        return is_held or any(step.parent == digest for step in self.steps)
+
 
 OUTSIDE = Status()  # that of a member that has sent none

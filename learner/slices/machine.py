@@ -14,8 +14,8 @@ place of a turn. `learner.slices.neighbours` says whom an exchange waits for.
 
 Rules kept here:
 - a member encodes and reduces at most once for a head. After a download it may have done so before,
-  so it adds nothing to that exchange, and does not reduce. The same holds if it replays its way back
-  to a head that it has left. Only a restart lets it forget that; then one of its two turns counts;
+  so it adds nothing to that exchange, and does not reduce. The same holds if it replays its way
+  back to a head that it has left. Only a restart lets it forget that; then either turn counts;
 - an entry that a neighbour has committed is copied, whatever else has arrived here;
 - a member is left out, and a slice is skipped, only when it has been missing for GRACE_S. There is
   no vote, so a result that appears just then can make a fork;

@@ -198,3 +198,27 @@ async def test_a_donor_makes_one_copy_of_its_state_for_all_that_fetch_it(peers):
         assert len({id(blob.data) for blob in blobs}) == 1
         await end(network.owners)
         assert planner._driver.transfers._given_state is None
+
+
+async def test_a_member_that_never_gives_the_entry_that_it_claims_stops_no_replay(
+    peers, monkeypatch
+):
+    network = Network(lines_of("abcd"), rounds=20, training={"min_peers": 2})
+    first = network.owners[0]
+    provide = Transfers.provide
+
+    async def withhold(transfers, peer, want):
+        kind, digest, *_ = want.stream.split(" ")
+        is_old = any(step.parent == digest for step in transfers._machine().kept.steps)
+        if transfers._local is first.peer.local and kind == "result" and is_old:
+            await trio.sleep_forever()
+        return await provide(transfers, peer, want)
+
+    monkeypatch.setattr(Transfers, "provide", withhold)
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 4)
+        await befall(start, network.owners, "cut", 12.0)
+        await end(network.owners)
+        assert first.rows[-1]["mixed"] == 3
+        assert not downloads(network)

@@ -6,7 +6,8 @@
     state DIGEST          the sender's head, with its joint state unless that has this digest
 
 Rules kept here:
-- a request waits until its blob exists. The receiver ends it when it no longer needs the blob;
+- a request waits until its blob exists. The receiver ends it when it no longer needs the blob, or
+  when a result that the sender claims to have is not offered;
 - a result must have its reducer's signature, so that any member can pass it on;
 - beside other partners, a transfer below MIN_RATE is given up, and its connection counts as slow.
 """
@@ -35,7 +36,15 @@ from learner.protocol.channel import Buffer
 from learner.protocol.slices import GiveJointState, JointStateMoved
 from learner.slices import codec, events
 from learner.slices.events import CHANGE, RESULT, STATE, Fetch, JointState
-from learner.slices.history import Change, ChangeHeader, Head, Result, ResultHeader, digest_of
+from learner.slices.history import (
+    OUTSIDE,
+    Change,
+    ChangeHeader,
+    Head,
+    Result,
+    ResultHeader,
+    digest_of,
+)
 from learner.slices.machine import Machine
 from learner.slices.succession import Terms
 from overlay.identity.ids import short
@@ -153,7 +162,10 @@ class Transfers:
         return Change(header, payload)
 
     async def _fetch_result(self, peer: str, fetch: Fetch) -> Result:
-        data, _ = await self._download(peer, f"{RESULT} {fetch.digest} {fetch.slice}")
+        stream = f"{RESULT} {fetch.digest} {fetch.slice}"
+        status = self._machine().neighbours.statuses.get(fetch.peer, OUTSIDE)
+        within_s = SILENT_DONOR_S if status.has_result(fetch.digest, fetch.slice) else math.inf
+        data, _ = await self._download(peer, stream, within_s=within_s)
         header, payload = codec.unpack(data, ResultHeader)
         # The signature comes first, because the head may change while the payload is hashed.
         if (exchange := self._machine().exchange) is not None:
