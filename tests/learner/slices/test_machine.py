@@ -1,11 +1,13 @@
 """The machine's rules, one at a time. Member `a` is the machine, and the test plays the others."""
 
+import struct
+
 import pytest
 from msgspec.structs import replace
 
 from learner.job.member_state import MemberState
 from learner.job.plans import Turn
-from learner.slices import commands, events
+from learner.slices import codec, commands, events
 from learner.slices.events import CHANGE, RESULT, STATE, Fetch, JointState
 from learner.slices.history import (
     MAX_ENTRIES,
@@ -228,6 +230,14 @@ def test_an_invalid_result_is_not_counted_but_kept_for_those_that_replay(play):
     assert play.machine.result(digest, 1) is not None
 
 
+def test_a_speed_from_which_no_plan_follows_is_invalid():
+    data = codec.pack(ChangeHeader(Report(speed=1.0), 2), b"")
+    tiny = data.replace(struct.pack(">d", 1.0), struct.pack(">d", 5e-324))
+    assert codec.unpack(data, ChangeHeader)[0].report.speed == 1.0
+    with pytest.raises(ValueError, match="damaged"):
+        codec.unpack(tiny, ChangeHeader)
+
+
 # Missing members.
 
 
@@ -415,6 +425,12 @@ def test_a_missed_entry_is_replayed_in_place_of_a_turn(play):
     play.commit()
 
 
+def test_a_replay_does_not_wait_for_a_reducer_that_lacks_its_own_result(play):
+    """It has restarted, and is at the head before."""
+    play.tell(b=play.ahead(), c=Status(play.head.parent, True))
+    assert play.sources() == {0: "b", 1: "b", 2: "b"}
+
+
 def test_a_late_member_encodes_nothing_for_an_entry_that_exists(play):
     play.tell(b=play.ahead())
     play.train()
@@ -481,6 +497,12 @@ def test_a_group_does_not_follow_a_single_member_for_one_more_slice(play):
     play.answer(events.Encode)
 
 
+def test_a_member_that_is_alone_follows_a_history_with_one_more_slice(play):
+    play.tell(b=None, c=status_at(play.foreign(training=play.head.training + 1)))
+    play.train()
+    assert [fetch.peer for fetch in play.wanted(STATE)] == ["c"]
+
+
 def test_after_a_download_a_member_neither_contributes_nor_reduces(play):
     head = play.foreign(training=10**6)
     play.tell(b=status_at(head), c=status_at(head))
@@ -528,6 +550,17 @@ def test_a_neighbour_whose_status_has_misled_is_not_followed_again(play):
     assert not play.wanted(STATE)
 
 
+def test_a_donor_whose_state_was_invalid_is_not_followed_again(play):
+    head = play.foreign(training=10**6)
+    play.tell(c=status_at(head))
+    play.train()
+    download(play, head)
+    play.answer(events.Take, events.Taken(is_valid=False))
+    play.encode()
+    play.wait(1000)
+    assert not play.wanted(STATE)
+
+
 def test_the_state_is_not_given_while_the_learner_changes_it(play):
     assert play.machine.head_to_give is play.head
     play.tell(b=play.ahead())
@@ -560,6 +593,14 @@ def test_the_first_exchange_waits_for_a_founder_unless_its_download_fails():
     play.tell(c=OUTSIDE)
     play.wait(GRACE_S)
     assert play.reduce() == "ab"
+
+
+def test_the_first_exchange_does_not_wait_for_a_founder_that_has_misled():
+    play = Play(is_first=True)
+    play.tell(c=Status("other", True, 1, outlook=10**6))
+    download(play, play.head)
+    play.wait(1000)
+    assert play.machine.expected == {"b"}
 
 
 @pytest.mark.parametrize(("round", "keeps_turn"), [(1, True), (2, False)])
