@@ -225,8 +225,8 @@ def _training_sections(
 
 
 def _algorithm_section(model: ModelDraft, options: DraftOptions) -> str:
-    """Name scaffold where `benchmarks.drafted_algorithms` shows a gain. A study keeps the default,
-    which its cross-validation can follow."""
+    """Name scaffold only for hashed words, where it gains ten points; tables and pretrained bases
+    gain nothing. A study keeps the default, which its cross-validation can follow."""
     name = SCAFFOLD_LINE if model.reads_words and not options.is_study else ""
     return f"[algorithm]\n{name}{WEIGHTING_LINE}\n"
 

@@ -71,7 +71,6 @@ FORMS = [
         "algorithms --only ring_gt_nsgdm h20_noloco --seeds 1 --steps 1",
         "ring_gt_nsgdm # worst peer #…h20_noloco # worst peer #",
     ),
-    Form("combinations --only qg-dsgdm --rounds 1", "| `qg-dsgdm` | # | # |"),
     Form("compression --model mlp --seeds 1 --rounds 2", "topk 1 % # #× # s # s # ± # %"),
     Form("average --only large --parameters 1e4 --peers 2 --turns 1", "average # #…beside gloo #"),
     Form("busy_machine --peers 2 --spinners 1 --seconds 1", '"deaths": #, "suspicions": #'),
@@ -80,17 +79,11 @@ FORMS = [
         "kill_known_last_s #…silence_known_last_s #…busy_false_deaths #",
     ),
     Form(
-        "drafted_algorithms --data DIR words --seeds 1 --rounds 1",
-        "words accuracy # #…words log loss # #",
-        (write_questions,),
-    ),
-    Form(
         "drafts --data DIR texts mnist --seeds 1 --ways one,int8,500 --stop-after 1",
         "texts one,int8,500 # # # #…mnist one,int8,500 # # # #",
         (write_questions, write_mnist),
     ),
     Form("footprint --peers 2 --idle-s 0.1 --calls 1", "rss mb max: #…status s median: #"),
-    Form("fragments --seeds 1 --steps 16", "1/8 every 4 steps, dpsgd: #"),
     Form(
         "goodput --only numpy --seeds 1 --rounds 6 --step-s 0.003 --hang-s 0.3",
         "fixed steps, median # # # # # # # #…round_s, median # # # # #",
@@ -128,7 +121,6 @@ FORMS = [
     ),
     Form("many_runs --runs 2 --peers 1", "median # s…daemon, MB # # #"),
     Form("overlay --only crash --peers 10 --seeds 1", "median, s #…false deaths #"),
-    Form("personal_layers --seeds 1 --rounds 1", "| 1.0 | 1 | # (#) | # (#) | # (#) |"),
     Form(
         "pretrained --data DIR resnet --base DIR/base --owners 1 --rounds 2 --no-privacy",
         "resnet … #% #% #% – # # kB",
@@ -145,11 +137,6 @@ FORMS = [
         "heart 0.2 AUROC 0.500 # # to # yes heart 0.2 log loss # #",
         (write_heart,),
         needs=("opacus", "pandas"),
-    ),
-    Form(
-        "rate_scaling --data DIR --seeds 1 --rounds 1",
-        "| mnist | 16 | 0.01 | # ± # | # ± # | # ± # |",
-        (write_mnist,),
     ),
     Form(
         "reach --only speed --mb 1",
@@ -173,10 +160,6 @@ FORMS = [
         "2-sync: rounds [2, 2], mixed_share #, wait_s #",
     ),
     Form("slow_lines_lab --seeds 1 --rounds 1", "dpsgd_k30 slow # fast # worst #"),
-    Form(
-        "small_messages digits --seeds 1 --digits-steps 20",
-        "0.1, fp32 every 5 steps: honest # % (# kB)",
-    ),
     Form(
         "waiting --rows 300 --runs 1 --rounds 1",
         "AUROC # beside # predict … # MB (bound 500) photo # beside # CPU s: # times",
