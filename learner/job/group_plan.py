@@ -123,9 +123,11 @@ def decide(
         return plain
 
     # Members that do not all reach each other cannot share a span. Ignore the first such exchange,
-    # because a member may have sent its state just before another one joined.
+    # because a member may have sent its state just before another one joined; unless a block or a
+    # missing link explains it.
     is_partial = len({state.group for state in states.values()}) > 1
-    if is_partial and last.is_partial:
+    is_explained = any(state.wants_whole or state.lacks_link for state in states.values())
+    if is_partial and (last.is_partial or is_explained):
         turn = shortest_turn
     return replace(plain, next_turn=turn, is_partial=is_partial)
 

@@ -42,6 +42,12 @@ def test_all_members_find_the_same_turn_for_whole_models():
     assert decided(notes(rate=1e10)) == Decision()
 
 
+@pytest.mark.parametrize("cause", ["wants_whole", "lacks_link"])
+def test_members_with_different_partners_share_no_span_if_the_cause_is_known(cause):
+    assert decided(notes(group=2)).next_turn == Turn(3)
+    assert decided(notes(group=2, **{cause: True})).next_turn == Turn()
+
+
 def test_the_plan_follows_the_owner_with_the_slowest_steps():
     """The others wait for it anyway, so a faster owner gains no time by smaller messages."""
     assert decided(notes(times=Owner(0.1, 0.05))) == decided(notes())
