@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from daemon.job.exchange.planner import Planner
-from daemon.job.exchange.sliced.turns import SlicedTurns
+from daemon.job.exchange.slice_turns import SlicedTurns
 from daemon.job.state.messages import Announce, Conditions, InHistory, TrainState
 from learner.protocol.messages import Working
 from learner.protocol.slices import TakeJointState
@@ -255,10 +255,9 @@ async def test_a_majority_that_returns_does_not_discard_the_training_of_the_othe
 
 
 async def test_a_majority_that_returns_soon_is_at_least_averaged_with_the_others(peers):
-    """It misses about `MAX_MISSED_ROUNDS`, so the order of the tasks decides whether it keeps its
-    model or takes that of the others."""
+    """It replays the exchanges that it has missed, in rounds without steps."""
     network, held = await train_with_a_paused_majority(peers, 12.0)
-    mean_steps = STEPS * fmean(len(owner.rows) for owner in network.owners)
+    mean_steps = fmean(len(owner.script.seen) for owner in network.owners)
     assert mean_steps - STEPS / 2 < held < 37 * STEPS
 
 
@@ -528,7 +527,7 @@ def rounds_with_most(rows_by_id):
     """Count from all rows in how many rounds each owner was in the largest group."""
     graphs = {}
     for peer, rows in rows_by_id.items():
-        for row in rows:
+        for row in filter(lambda row: row["own_weight"], rows):  # the others were only replayed
             for back in range(row.get("plan", {}).get("rounds", 1)):
                 graph = graphs.setdefault(row["round"] - back, networkx.Graph())
                 graph.add_edges_from((peer, partner) for partner in row["weights"])

@@ -13,5 +13,7 @@ round. They then swap messages in the *background*, as all peers of an async job
 Afterwards each adds a *delta* to its model: weight × (partner's message − own message).
 
 With a plan, members tell each other their *conditions* before each exchange, such as their measured
-times (`planner`). To compress with one joint model, they change to the exchange in `sliced`.
+times (`planner`). To compress with one joint model, they change to the sliced exchange
+(`learner.slices`). `slice_turns` carries out its machine's work within a round, `slice_driver`
+gives the machine its events at any time, and `slice_transfers` moves its blobs.
 """

@@ -36,8 +36,8 @@ from daemon.job.exchange.links_to_all import (
 )
 from daemon.job.exchange.own_times import OwnTimes
 from daemon.job.exchange.partner_notes import PartnerNotes, state_in, unlinked_pairs
-from daemon.job.exchange.sliced.driver import Driver
-from daemon.job.exchange.sliced.turns import SlicedTurns
+from daemon.job.exchange.slice_driver import Driver
+from daemon.job.exchange.slice_turns import SlicedTurns
 from daemon.job.exchange.troubles import Troubles
 from daemon.job.life import State
 from daemon.job.processes.learner_process import LearnerFailed

@@ -40,7 +40,7 @@ from daemon.job.exchange.line_rates import PROBE
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.outbox import Outbox, Receivers
 from daemon.job.exchange.planner import Planner
-from daemon.job.exchange.sliced.transfers import is_sliced
+from daemon.job.exchange.slice_transfers import is_sliced
 from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.exchange.slow_exchanges import SlowExchanges
 from daemon.job.exchange.whole_messages import WholeMessages

@@ -17,7 +17,7 @@ from daemon.job.exchange.inbox import Gathered, GatheredEntry
 from daemon.job.exchange.interface import Setup, Trained
 from daemon.job.exchange.line_rates import LineRates
 from daemon.job.exchange.own_times import OwnTimes
-from daemon.job.exchange.sliced.driver import Driver
+from daemon.job.exchange.slice_driver import Driver
 from daemon.job.life import Activity, State
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.status_keeper import Scope
@@ -117,7 +117,7 @@ class SlicedTurns:
         return {(self._id_of(name), head): is_same for (name, head), is_same in comparisons.items()}
 
     def unlinked_pairs(self) -> list[tuple[str, str]]:
-        """Return the pairs of this history's members whose link is overdue."""
+        """Return the pairs with a member of this history whose link is overdue."""
         driver = self._driver
         view = self._local.view
         notes = {short(peer): view.history(peer) for peer in view.states()}
@@ -128,7 +128,7 @@ class SlicedTurns:
             (min(first, second), max(first, second))
             for first in unlinked
             for second in unlinked[first]
-            if first in members and second in members
+            if first in members or second in members
         }
         return [(self._id_of(first), self._id_of(second)) for first, second in sorted(pairs)]
 

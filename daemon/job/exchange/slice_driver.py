@@ -1,5 +1,7 @@
 """Tells the machine what the neighbours do, and tells them the machine's status.
 
+The machine names a member by the beginning of its id, because each result lists all contributors.
+
 Rules kept here:
 - a neighbour is *working* if it trains or will train, and has not gone on with whole models. So a
   stalled, paused or silent member, or one with a line that is too slow, stops no other;
@@ -15,7 +17,7 @@ import trio
 from daemon.job.exchange.gathering import CHECK_S, Gathering
 from daemon.job.exchange.interface import Setup
 from daemon.job.exchange.line_rates import LineRates
-from daemon.job.exchange.sliced.transfers import Transfers
+from daemon.job.exchange.slice_transfers import Transfers
 from daemon.job.life import State
 from daemon.job.state.messages import InHistory, TrainState
 from daemon.job.state.waiting import MIN_PATIENCE_S, SILENT_S
