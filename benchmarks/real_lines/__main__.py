@@ -93,7 +93,7 @@ def parse(argv: list[str] | None) -> argparse.Namespace:
     add("--steps", type=int, default=1000)
     add("--release-steps", type=int, metavar="STEPS", help=f"fewer steps for {RELEASE}")
     add("--flower-rounds", nargs="+", type=int, default=[10, 20, 50, 100], metavar="STEPS")
-    add("--fedavg-rounds", nargs="+", type=int, default=[10, 20, 50, 100], metavar="STEPS")
+    add("--fedavg-rounds", nargs="+", type=int, default=[20, 50, 100, 200], metavar="STEPS")
     add("--step-ms", type=float, default=100.0)
     add("--seed", type=int, default=1)
     add("--results", type=Path, metavar="FILE", help="default: a temporary one")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from daemon.job.exchange.line_rates import LineRates
+from daemon.job.exchange.line_rates import FIRST_PROBE_BYTES, LineRates
 
 WHOLE_BYTES = 130_000
 RATE = 100_000
@@ -41,3 +41,20 @@ def test_a_small_change_that_arrives_with_its_offer_shows_no_rate(size_bytes, du
     for _ in range(3):
         rates.add_change("b", size_bytes, duration_s, share=0.5)
     assert rates.of("b") == {"b": pytest.approx(rate)}
+
+
+async def test_doubted_lines_are_probed_anew_ever_more_rarely():
+    class QuickLine:
+        probed = 0
+
+        async def fetch(self, peer, run, stream, version, *, check):
+            self.probed += stream == f"probe {FIRST_PROBE_BYTES}"
+
+    line = QuickLine()
+    rates = LineRates(line, run="run", message_bytes=WHOLE_BYTES)
+    rates.add("b", WHOLE_BYTES, WHOLE_BYTES / RATE)
+    await rates.doubt("b")
+    assert rates.of("b")["b"] > 2 * RATE
+    for _ in range(20):
+        await rates.doubt("b")
+    assert line.probed == 5
