@@ -3,8 +3,8 @@
 Rules kept here:
 - only the best-linked members reduce. If one member reaches all others, every change so arrives
   over a direct link, and none is passed on;
-- a reducer uploads its result to all members, so its slice is roughly in proportion to its line. A
-  slow member gets none;
+- a reducer uploads its result to all members, so a fast line gets a double slice, and a slow one
+  gets none;
 - parts move as seldom as possible, because a reducer keeps a remainder for each of its parts.
 """
 
@@ -40,8 +40,8 @@ def assign(
         for member in fastest
         if speeds[member] >= SLOW_SHARE
     }
-    # Measurements of equal lines differ by a quarter, so slices follow only the powers of two.
-    rounded = {member: 2.0 ** round(math.log2(speed)) for member, speed in usable.items()}
+    # Measurements of equal lines differ by up to a half, so only a clearly faster line gets more.
+    rounded = {member: max(1, math.floor(speed)) for member, speed in usable.items()}
     quotas = _quotas(rounded, len(before))
     last = Counter(before)
     may_stay = last.keys() <= usable.keys()

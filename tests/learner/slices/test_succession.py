@@ -107,7 +107,7 @@ def test_slices_follow_the_lines_but_not_their_noise():
     equal = assign(reach, {}, before=NEW)
     assert equal[:6] == list("abcabc")
     assert assign(reach, {"a": 1.1, "b": 1.0, "c": 0.9}, before=equal) == equal
-    assert assign(reach, {"a": 1.3, "b": 1.0, "c": 0.75}, before=NEW) == equal
+    assert assign(reach, {"a": 1.5, "b": 1.0, "c": 0.65}, before=NEW) == equal
     unequal = assign(reach, {"a": 2.0, "b": 1.0, "c": 1.0}, before=equal)
     assert Counter(unequal) == {"a": 48, "b": 24, "c": 24}
     assert sum(old != new for old, new in zip(equal, unequal, strict=True)) == 16
