@@ -207,7 +207,9 @@ def waiting(job: LocalJob) -> Headline:
     """Say how many peers training waits for, and who is missing."""
     posted = job.board.posted
     assert posted is not None
-    missing = posted.job.peers_needed - job.local.trainers.count_ready()
+    # A member that downloads the model is about to train, so no other has to come in its place.
+    trainers = job.local.trainers
+    missing = posted.job.peers_needed - trainers.count_ready() - len(trainers.fetching())
     # Whether this peer waits for the work of certain members, and not for more members.
     has_awaited_members = bool(job.local.progress.waits.awaited)
     if missing <= 0 or has_awaited_members:  # the state's reason says what else training waits for

@@ -5,6 +5,7 @@ import json
 import time
 
 import pytest
+import trio
 
 from daemon.advice import doctor, finding, machine_checks, partner_headlines
 from daemon.advice.headline import headline
@@ -50,6 +51,23 @@ async def test_it_tells_who_is_missing_and_for_how_long(peers, job, monkeypatch)
         now = absence_list.time.time()
         monkeypatch.setattr(partner_headlines.time, "time", lambda: now + 3.5 * DAY)
         assert said(a)[1].startswith("bob has been away for 3 days.")
+
+
+async def test_it_asks_for_no_invitation_while_the_missing_peer_fetches_the_model(peers, job):
+    async def endless_fetch(*arguments, **options):
+        await trio.sleep_forever()
+
+    async with peers() as start:
+        a = await start("a", job=job)
+        bob = await start("bob")
+        await a.until(lambda: a.progress.position.round >= 3)
+        await bob.job.stop(True)
+        cy = await start("cy")
+        cy.overlay.fetch = endless_fetch
+        await a.until(lambda: "on its way to cy" in str(a.progress.reason))
+        sentence = said(a)[1]
+        assert sentence.startswith("Training waits: ")
+        assert sentence.endswith("the model is on its way to cy.")
 
 
 async def test_a_peer_waits_for_members_that_speak_other_versions_only(peers, small_job):
