@@ -410,6 +410,8 @@ class RunOwners:
         absence = self._absences.get(peer)
         if absence is not None and not absence.round and peer in self._seen:
             absence = None  # its script had only not begun yet
+        if peer not in self._absent and not table.is_live(peer):
+            absence = None  # it had returned from that absence before it went offline
         # The last absence began too late to explain half of the rounds that the owner lacks. So
         # most of them were lost earlier.
         if absence is not None and last_round - absence.round < (last_round - owner.rounds) / 2:

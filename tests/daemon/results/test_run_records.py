@@ -86,6 +86,20 @@ async def test_a_missing_owner_is_named_and_its_last_model_kept(peers, tmp_path,
         assert kept.sum() == pytest.approx(STEPS * run["last_complete_round"], abs=STEPS)
 
 
+async def test_a_dead_owner_is_not_named_with_the_reason_of_an_earlier_absence(peers):
+    a, b, c = owners = owners_of("abc", rounds=60, min_peers=2)
+    async with peers() as start:
+        await begin(start, owners)
+        await a.peer.until(lambda: c.peer.progress.position.round == 5)
+        c.crash_script(lasts_s=3)
+        await a.peer.until(lambda: c.peer.id in a.peer.local.members.left_out)
+        await a.peer.until(lambda: c.peer.progress.position.round >= 30)
+        c.crash()
+        await finish([a, b])
+        (run,) = await runs_of(a.peer)
+        assert run["missing"].endswith("(its daemon does not answer)")
+
+
 @pytest.mark.parametrize(
     ("gossip", "training"),
     [({"topology": "random-matching"}, {}), ({}, {"mode": "async"})],
