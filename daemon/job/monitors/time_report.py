@@ -20,6 +20,7 @@ from learner.job.plans import why_no_plan
 from learner.job.sections.plan import SLICES_SINCE
 from learner.job.secure_sums import SUM_PLANS_SINCE
 from learner.job.settings import Job
+from overlay.identity.ids import short
 
 SEE_MANUAL = "see gossipd manual bandwidth"
 # A connection is named as the bottleneck if all other connections are this many times as fast.
@@ -150,6 +151,8 @@ class TimeReport:
         elif remedy := self._upgrade_advice():
             if not self._has_plan:
                 remedy += ", and plan.auto = true in the job"
+        elif block_advice := self._block_advice():
+            remedy = block_advice
         elif job.plan.is_fixed:
             remedy = self._submit_with("plan.auto = true in place of its fixed plan")
         elif self._has_plan and self._use.usual_plan and job.privacy.secure_aggregation:
@@ -195,6 +198,24 @@ class TimeReport:
             if overlay.version_of(peer) < since and peer in overlay.graph.learners()
         ]
         return f"{what} a newer gossipd at {self._local.names_of(older)}" if older else ""
+
+    def _block_advice(self) -> str:
+        """Say which blocked members keep the plan from compressing; '' if none does."""
+        plan = self._use.plan
+        is_compressed = plan is not None and plan["bits"] > 0
+        if is_compressed or not self._would_compress():
+            return ""
+        local = self._local
+        notes = filter(None, map(local.view.history, local.view.states()))
+        blocked_by_others = {name for note in notes for name in note.blocked}
+        blocked = [
+            peer
+            for peer in local.overlay.links
+            if local.trust.blocks(peer) or short(peer) in blocked_by_others
+        ]
+        if not blocked:
+            return ""
+        return f"compression needs all owners to block {local.names_of(blocked)}, or none"
 
     def _too_slow(self, peers: Collection[str]) -> str:
         text = f"the connection to {self._local.names_of(peers)} is too slow for a round"

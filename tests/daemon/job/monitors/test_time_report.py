@@ -6,12 +6,15 @@ from cli.control.training import progress as status_rows
 from cli.launcher.watching import progress_of
 from daemon.job.monitors.status_metrics import add_round
 from daemon.job.monitors.time_report import TimeReport
+from daemon.job.state import waiting
 from daemon.job.state.progress import Progress
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.time_use import Limit, TimeUse
 from learner.job.reading import job_from_table
+from tests.daemon.test_plans import Network, lines_of
 from tests.daemon.test_session import training
 from tests.daemon.test_slow_lines import Lines, rows_of, running
+from tests.daemon.unreliable_peers import begin, finish
 
 PLAN = {"bits": 2.5, "rounds": 2, "overlap": 9, "slowest": None}
 
@@ -111,6 +114,21 @@ async def test_an_owner_that_is_not_mixed_is_named_and_took_part_in_few_rounds(p
     assert "a in 8, b in 8, c in " in took_part
     assert "c in 8" not in took_part
     assert took_part.endswith("alone)")
+
+
+@pytest.mark.usefixtures("seldom_heartbeats")
+async def test_a_block_that_prevents_compression_is_named(peers, monkeypatch):
+    monkeypatch.setattr(waiting, "MIN_RATE", 1000)  # the model is tiny, and so are the rates
+    network = Network(lines_of("abc"), rounds=24, training={"min_peers": 2})
+    a, b, c = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await a.peer.until(lambda: a.peer.progress.position.round >= 3)
+        await a.peer.job.block(c.peer.id, True)
+        await finish(network.owners, 3000)
+        for owner in (a, b):
+            advice = (await owner.peer.call("train.status"))["time"]["advice"]
+            assert advice.startswith("compression needs all owners to block c, or none")
 
 
 @pytest.mark.parametrize(
