@@ -60,7 +60,7 @@ WITHOUT_GRADIENTS = (
 # Explains further kinds of messages that `gossipctl privacy sent` lists.
 KINDS = {
     "gradient": "the mean gradient of a round's records, if this site computed one; it is a part\n"
-    "of each round or share, whose size includes it",
+    "of each round, result or share, whose size includes it",
     "earlier": "the final model of a script's run, for a member that has missed that run",
     "records": "how many records this site has, not the records themselves",
     "optimizer": "settings of the script's optimizer: all at the leader, else those that differ",
