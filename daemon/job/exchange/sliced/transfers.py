@@ -6,8 +6,9 @@
     state DIGEST          the sender's head, with its joint state unless that has this digest
 
 Rules kept here:
-- a request waits until its blob exists. The receiver ends it when it no longer needs the blob;
-- a result that another member passes on must have its reducer's signature;
+- a request waits until its blob exists. The receiver ends it when it no longer needs the blob, or
+  when a result that the sender claims to have is not offered;
+- a result must have its reducer's signature, so that any member can pass it on;
 - beside other partners, a transfer below MIN_RATE is given up, and its connection counts as slow.
 """
 
@@ -35,7 +36,15 @@ from learner.protocol.channel import Buffer
 from learner.protocol.slices import GiveJointState, JointStateMoved
 from learner.slices import codec, events
 from learner.slices.events import CHANGE, RESULT, STATE, Fetch, JointState
-from learner.slices.history import Change, ChangeHeader, Head, Result, ResultHeader, digest_of
+from learner.slices.history import (
+    OUTSIDE,
+    Change,
+    ChangeHeader,
+    Head,
+    Result,
+    ResultHeader,
+    digest_of,
+)
 from learner.slices.machine import Machine
 from learner.slices.succession import Terms
 from overlay.identity.ids import short
@@ -83,6 +92,9 @@ class Transfers:
         self._scopes: dict[Fetch, trio.CancelScope] = {}
         self._changed = trio.lowlevel.ParkingLot()  # for the requests that wait
         self._last_served: tuple[Result, Blob] | None = None  # all members ask for the same one
+        # Founders all ask one donor. So they share one copy of its state, until its head changes.
+        self._given_state: tuple[Head, Blob] | None = None
+        self._copying_state = trio.Lock()
         self._ids: dict[str, str] = {}  # by their beginnings
 
     def id_of(self, name: str) -> str:
@@ -150,13 +162,16 @@ class Transfers:
         return Change(header, payload)
 
     async def _fetch_result(self, peer: str, fetch: Fetch) -> Result:
-        data, _ = await self._download(peer, f"{RESULT} {fetch.digest} {fetch.slice}")
+        stream = f"{RESULT} {fetch.digest} {fetch.slice}"
+        status = self._machine().neighbours.statuses.get(fetch.peer, OUTSIDE)
+        within_s = SILENT_DONOR_S if status.has_result(fetch.digest, fetch.slice) else math.inf
+        data, _ = await self._download(peer, stream, within_s=within_s)
         header, payload = codec.unpack(data, ResultHeader)
+        # The signature comes first, because the head may change while the payload is hashed.
+        if (exchange := self._machine().exchange) is not None:
+            self._verify(header, fetch, self.id_of(exchange.head.reducers[fetch.slice]))
         if await _sha256(payload) != header.sha256:
             raise ValueError("it has another hash")
-        exchange = self._machine().exchange
-        if exchange is not None and (reducer := exchange.head.reducers[fetch.slice]) != fetch.peer:
-            self._verify(header, fetch, self.id_of(reducer))
         return Result(header, payload)
 
     async def _fetch_state(self, peer: str, fetch: Fetch) -> JointState:
@@ -237,6 +252,8 @@ class Transfers:
     def on_changed(self) -> None:
         """The machine may have a blob for which a request waits."""
         self._changed.unpark_all()
+        if self._given_state and self._given_state[0] is not self._machine().head_to_give:
+            self._given_state = None
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests, when it exists. Raises FetchFailed."""
@@ -279,9 +296,18 @@ class Transfers:
 
     async def _state(self, head: Head, *, has_state: bool) -> Blob | None:
         """Return None if the learner has gone on to the next head meanwhile."""
-        setup = self._setup
         if has_state:
             return self._blob(codec.trailer_of(head), head.digest, has_state)
+        async with self._copying_state:
+            if self._given_state is not None:
+                return self._given_state[1]
+            blob = await self._copy_state(head)
+            if blob is not None and self._machine().head_to_give is head:
+                self._given_state = head, blob
+            return blob
+
+    async def _copy_state(self, head: Head) -> Blob | None:
+        setup = self._setup
         command = GiveJointState(head.state, codec.trailer_of(head))
         try:
             # Cancelling a command kills the learner, and the neighbour can cancel its request. So
@@ -293,7 +319,7 @@ class Transfers:
             if isinstance(error, LearnerFailed) and self._machine().head_to_give is not head:
                 return None
             raise FetchFailed(str(error)) from None
-        return self._blob(data, head.digest, has_state)
+        return self._blob(data, head.digest)
 
     def _blob(self, data: bytes | Buffer, *identity: object) -> Blob:
         """Equal blobs get the same name, so that a transfer can continue over a new link."""
