@@ -6,6 +6,9 @@ Otherwise it fetches the file: after a late start, an absence, or on a graph whe
 differ. A candidate is *closed* when all voters that still train have answered for it.
 
 Rules kept here:
+- a round in which an awaited voter was present, but which it has not evaluated, is *skipped*: it is
+  no candidate. So no file travels between voters with the same joint models, whatever their
+  schedules do. A candidate that was closed once is never skipped, because its rivals may be gone;
 - two candidates are compared only by the voters that have scored both, weighted by their records;
 - a candidate is beaten for good only by one that all its scorers have scored. So the best model
   from before an owner was lost stays, and is compared again if that owner returns;
@@ -52,13 +55,15 @@ class Place(msgspec.Struct, frozen=True, order=True, array_like=True):
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
-    """A voter's answer for a candidate. `score` is None if it has none that it may show."""
+    """A voter's answer for a candidate. `score` is None if it has none that it may show.
+    `was_closed` is true once the voter has seen the candidate closed."""
 
     place: Place
     sha256: Sha256
     sketch: Annotated[tuple[float, ...], msgspec.Meta(min_length=4, max_length=4)]
     score: float | None
     is_held: bool = True
+    was_closed: bool = False
 
     def is_same_model(self, other: Entry) -> bool:
         return math.dist(self.sketch, other.sketch) <= MAX_SKETCH_DISTANCE
@@ -82,6 +87,7 @@ class Ballot(msgspec.Struct, frozen=True):
     - `layout`: the digest of the model's tensors;
     - `records`: the weight of its scores;
     - `every`: the rounds between two candidates that keep its evaluations within their time;
+    - `first_round`, `last_round`: the latest rounds in which it was present without a gap;
     - `has_ended`: whether it has done its rounds, and offered its final model;
     - `verdict`: the verdict, once it holds that model.
     """
@@ -91,11 +97,17 @@ class Ballot(msgspec.Struct, frozen=True):
     records: Annotated[int, msgspec.Meta(ge=1, le=MAX_RECORDS)] = 1
     every: Annotated[int, msgspec.Meta(ge=1, le=MAX_EVERY)] = 1
     entries: Annotated[tuple[Entry, ...], msgspec.Meta(max_length=MAX_ENTRIES)] = ()
+    first_round: int = 1
+    last_round: int = 0
     has_ended: bool = False
     verdict: Verdict | None = None
 
     def entry_at(self, place: Place) -> Entry | None:
         return next((entry for entry in self.entries if entry.place == place), None)
+
+    def has_skipped(self, place: Place) -> bool:
+        was_present = self.first_round <= place.round <= self.last_round
+        return was_present and not place.is_final and self.entry_at(place) is None
 
     def held_files(self) -> set[str]:
         """Return the SHA-256 of each model that this voter can give."""
@@ -137,7 +149,14 @@ class Tally:
         for voter, ballot in ballots.items():
             for entry in ballot.entries:
                 by_place.setdefault(entry.place, {})[voter] = entry
-        candidates = (self._candidate_of(by_place[place]) for place in sorted(by_place))
+        self.skipped = {
+            place
+            for place, entries in by_place.items()
+            if any(ballots[voter].has_skipped(place) for voter in self.undecided)
+            and not any(entry.was_closed for entry in entries.values())
+        }
+        places = sorted(by_place.keys() - self.skipped)
+        candidates = (self._candidate_of(by_place[place]) for place in places)
         self.candidates = [candidate for candidate in candidates if candidate is not None]
 
     def _candidate_of(self, entries: Mapping[str, Entry]) -> Candidate | None:

@@ -130,8 +130,10 @@ class JointChoice:
         async with self._lock:
             self._has_concluded = False
             self._own.change(has_ended=False, verdict=None)
+            completed = self._local.progress.position.round
             round_s = result.round_s or 0.0
             if (evaluation := result.evaluation) is None:
+                self._own.note_presence(completed, span=result.span)
                 if result.local_s:  # a replayed exchange has no steps, and takes almost no time
                     self._round_s = round_s / result.span
                 await self._advance()
@@ -140,6 +142,10 @@ class JointChoice:
             # A round that is repeated after a restart keeps its first model, which may be the best.
             if self._ballot.entry_at(Place(result.round)) is None:
                 await self._offer(Place(result.round))
+            # A peer without a joint model, or without room for its file, counts as absent.
+            # Otherwise it would take every candidate from the others.
+            has_offered = self._ballot.entry_at(Place(result.round)) is not None
+            self._own.note_presence(completed, span=result.span if has_offered else 0)
             cost_s = self._cost_s + evaluation.seconds + trio.current_time() - began
             self._cost_s = 0.0
             round_s = self._round_s or (round_s - evaluation.seconds) / result.span
@@ -252,7 +258,7 @@ class JointChoice:
         if self._ballot.verdict is not None:
             return []
         # The model of this round and later ones may yet become this peer's own.
-        before = math.inf if self._ballot.has_ended else self._local.progress.position.round
+        before = math.inf if self._ballot.has_ended else self._ballot.last_round
         return [
             candidate
             for candidate in tally.candidates
@@ -345,9 +351,20 @@ class JointChoice:
         return True
 
     def _drop_beaten(self) -> None:
+        """Stop holding the candidates that are skipped, or beaten for good."""
         tally = self._tally()
+        held_before = self._ballot.held_files()
+        held_elsewhere = {
+            entry.place
+            for voter, ballot in tally.ballots.items()
+            for entry in ballot.entries
+            if entry.is_held and voter != self._me
+        }
+        self._own.let_go(tally.skipped, still_needed=held_elsewhere)
         held = [entry for entry in self._ballot.entries if entry.is_held]
-        judge = self._tally(awaited=set()) if len(held) > MAX_HELD else tally
+        judge = self._tally(awaited=set() if len(held) > MAX_HELD else None)
+        closed = {candidate.place for candidate in judge.candidates if judge.is_closed(candidate)}
+        self._own.note_closed(closed - tally.skipped)
         dropped = {
             candidate.place
             for candidate in judge.candidates
@@ -361,14 +378,8 @@ class JointChoice:
         # A verdict that was given alone may still be overruled, so its rivals stay until then.
         if self._ballot.verdict is not None and not tally.undecided:
             dropped = {entry.place for entry in held}
-        held_elsewhere = {
-            entry.place
-            for voter, ballot in tally.ballots.items()
-            for entry in ballot.entries
-            if entry.is_held and voter != self._me
-        }
         self._own.let_go(dropped, still_needed=held_elsewhere)
-        if dropped:
+        if dropped or self._ballot.held_files() != held_before:
             exported = () if self._exported is None else (self._exported.sha256,)
             self._own.publish()  # first, so that no crash leaves a ballot with deleted files
             self._files.keep_only({*self._ballot.held_files(), *self._wanted(tally), *exported})

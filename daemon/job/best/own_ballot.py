@@ -78,10 +78,28 @@ class OwnBallot:
         records = self.value.records if score is None else self._weight_of(scored)
         if records != self.value.records:
             entries = [replace(entry, score=None) for entry in entries]
-        entries.append(Entry(place, scored.sha256, scored.sketch, score))
+        earlier = self.value.entry_at(place)
+        was_closed = earlier is not None and earlier.was_closed
+        entries.append(Entry(place, scored.sha256, scored.sketch, score, was_closed=was_closed))
         entries.sort(key=lambda entry: (entry.is_held, entry.place))
         self.change(records=records, entries=tuple(entries[-MAX_ENTRIES:]))
         return score is not None
+
+    def note_presence(self, round: int, *, span: int) -> None:
+        """Note that this peer has completed `round`, and was present in the last `span` rounds."""
+        assert self.value is not None
+        has_gap = not round - span <= self.value.last_round <= round
+        if has_gap or not span:
+            self.change(first_round=round - span + 1)
+        self.change(last_round=round)
+
+    def note_closed(self, places: Container[Place]) -> None:
+        assert self.value is not None
+        entries = (
+            replace(entry, was_closed=True) if entry.place in places else entry
+            for entry in self.value.entries
+        )
+        self.change(entries=tuple(entries))
 
     def let_go(self, dropped: Container[Place], *, still_needed: Container[Place]) -> None:
         """Stop holding the `dropped` candidates. Keep the scores that are `still_needed`."""

@@ -1,8 +1,10 @@
 """One peer's way through the choice: its schedule, its patience and its withdrawal."""
 
 import hashlib
+import math
 from types import SimpleNamespace
 
+import pytest
 import torch
 
 from daemon.job.best.ballots import BALLOT
@@ -18,11 +20,15 @@ from tests.gossipd.conftest import Script
 
 
 class Voter:
-    """The only voter of a run. Its first model is its best."""
+    """A voter of a run, whose first model is its best. `voters` has all of them by name."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, name="me", voters=None):
         self.folder = folder
         self.published = None
+        self.is_live = True
+        self.is_joint = True
+        self.voters = {} if voters is None else voters
+        self.voters[name] = self
         self.progress = SimpleNamespace(
             position=SimpleNamespace(round=0),
             results=Results(),
@@ -30,9 +36,9 @@ class Voter:
             withdrawals={},
         )
         local = SimpleNamespace(
-            overlay=SimpleNamespace(my_id="me"),
+            overlay=SimpleNamespace(my_id=name),
             members=SimpleNamespace(left_out=set()),
-            trainers=SimpleNamespace(live_others=set),
+            trainers=SimpleNamespace(live_others=lambda: self._live() - {name}),
             progress=self.progress,
             min_records=10,
             store={},
@@ -60,11 +66,30 @@ class Voter:
         self.progress.position.round = number
         await self.choice.after_round(RoundResult(number, local_s=0.0, round_s=0.001))
 
+    async def skip(self, number):
+        """A round without an evaluation."""
+        self.progress.position.round = number
+        await self.choice.after_round(RoundResult(number, local_s=10.0, round_s=10.0))
+
+    @property
+    def held(self):
+        return [entry.place.round for entry in self.published.entries if entry.is_held]
+
+    @property
+    def fetches(self):
+        """The rounds of the files that it would download now."""
+        return [one.place.round for one in self.choice._unanswered(self.choice._tally())]
+
+    def _live(self):
+        return {name for name, voter in self.voters.items() if voter.is_live}
+
     # In place of the learner and the notices.
 
     async def call(self, command, reply):
         if not isinstance(command, KeepCandidate):
             return None, b""
+        if not self.is_joint:
+            return CandidateScored(), b""
         sha256 = hashlib.sha256(command.key.encode()).hexdigest()
         (self.folder / FOLDER).mkdir(exist_ok=True)
         (self.folder / FOLDER / sha256).touch()
@@ -75,7 +100,59 @@ class Voter:
         self.published = value
 
     def read(self, topic, run):
-        return {}
+        return {name: voter.published for name, voter in self.voters.items() if voter.published}
+
+
+def voters_of(folder, names):
+    voters = {}
+    for name in names:
+        (folder / name).mkdir()
+        Voter(folder / name, name, voters)
+    return voters.values()
+
+
+@pytest.mark.parametrize("everies", [(1, 2, 4), (4, 2, 1), (2, 3, 1), (4, 4, 1)])
+async def test_no_file_travels_whatever_rounds_each_voter_evaluates(tmp_path, everies):
+    voters = voters_of(tmp_path, "abc")
+    for number in range(1, 27):
+        for voter, every in zip(voters, everies, strict=True):
+            voter.progress.position.round = number
+            assert voter.fetches == []
+            await (voter.skip if number % every else voter.train)(number)
+            assert [other.fetches for other in voters] == [[], [], []]
+    for voter in voters:
+        assert voter.progress.results.best["round"] == math.lcm(*everies)
+        assert voter.progress.results.best["owners"] == ["a", "b", "c"]
+        assert len(voter.held) <= 2
+
+
+async def test_a_returning_voter_fetches_only_the_best_model_of_its_absence(tmp_path):
+    ann, bob = voters_of(tmp_path, "ab")
+    bob.is_live = False
+    for number in (1, 2, 3):
+        await ann.train(number)
+    bob.is_live = True
+    await ann.train(4)
+    for number in (1, 2, 3, 4, 5):
+        await bob.replay(number)
+    await ann.skip(5)
+    assert (ann.held, bob.fetches) == ([1], [1])
+
+
+async def test_a_voter_fetches_a_round_that_it_has_jumped_over(tmp_path):
+    fast, slow = voters_of(tmp_path, "ab")
+    await fast.train(2)
+    await slow.skip(3)
+    assert slow.fetches == [2]
+
+
+async def test_a_voter_without_joint_models_takes_no_candidate_from_the_others(tmp_path):
+    ann, bob = voters_of(tmp_path, "ab")
+    bob.is_joint = False
+    for number in (1, 2):
+        await bob.train(number)
+        await ann.train(number)
+    assert (ann.held, bob.fetches) == ([1, 2], [1])
 
 
 async def test_a_replayed_exchange_does_not_make_candidates_rarer(tmp_path):
