@@ -308,7 +308,7 @@ def test_a_run_waits_for_a_member_of_the_run_before_for_the_stated_time(pair):
         if "at most 3 s" in event["data"]["reason"]
     ]
     assert waits[0].startswith("the first round waits for the script of bob")
-    says(folder, "alice", "alice in none (and trained 7 alone), bob in none")
+    says(folder, "alice", "alice in 7 (7 of them alone), bob in none")
     before, *folds = lines_of(folder, "alice")[-4:]
     assert folds[0]["began_at"] - before["ended_at"] > 3
     assert len(waits) == 1

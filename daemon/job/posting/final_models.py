@@ -26,6 +26,7 @@ from daemon.job.provenance.statements import Statement
 from daemon.job.state.attendance import Rounds
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import MERGING, FinalHashes
+from daemon.job.state.run_table import Owner
 from daemon.job.state.topics import FINAL, STATEMENT, UNMIXED
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.merging import why_models_differ
@@ -255,25 +256,29 @@ class FinalModels:
         """Build the sentence that says in how many rounds a partner has used each member's update;
         '' if no other member could take part.
 
-        For a member that has not ended, or runs an older release, only the rounds with steps are
-        known.
+        The numbers are those of the run's record, which `gossipctl job runs` shows. A member that
+        is not in the record is listed by its own report.
         """
         local = self._local
         outcome = local.run_table.outcome_of(local.progress.run)
         rounds = local.progress.position.round if outcome is None else outcome.trained_rounds
-        counts = self.rounds_by_member()
-        if len(counts) < 2:
+        owners = [] if outcome is None else outcome.owners
+        reports = self.rounds_by_member()
+        recorded = {owner.peer for owner in owners}
+        if len(recorded | reports.keys()) < 2:
             return ""
-        entries = []
-        for peer, count in counts.items():
-            name = local.name_of(peer)
-            if count.trained and count.alone is None:
-                bound = "" if count.has_ended else "at least "
-                entries.append(f"{name} trained {bound}{count.trained}")
-                continue
-            alone = count.alone or 0
-            entry = f"{name} in {count.trained - alone or 'none'}"
-            entries.append(f"{entry} (and trained {alone} alone)" if alone else entry)
+        # If the run went on without the others, the record counts this peer's rounds alone too.
+        me = local.overlay.my_id
+        is_own_model = all(one.missing or one.is_pending for one in owners if one.peer != me)
+        entries = [
+            _as_recorded(
+                owner, reports.get(owner.peer), has_model=is_own_model and owner.peer == me
+            )
+            for owner in owners
+        ]
+        entries += [
+            _as_reported(local.name_of(peer), reports[peer]) for peer in reports.keys() - recorded
+        ]
         entries.sort()
         more = f", and {len(entries) - MAX_LISTED} more" if len(entries) > MAX_LISTED else ""
         return f"who took part in the {rounds} rounds: {', '.join(entries[:MAX_LISTED])}{more}"
@@ -308,3 +313,27 @@ class FinalModels:
     def _statements(self) -> dict[str, Statement]:
         """Return the statement of each member that has trained."""
         return self._notices.read(STATEMENT, self._local.progress.run)
+
+
+def _as_recorded(owner: Owner, report: Rounds | None, *, has_model: bool) -> str:
+    """Word an owner's rounds. `has_model` is true if the run's model is this owner's alone."""
+    bound = "at least " if owner.is_pending and owner.rounds else ""
+    entry = f"{owner.name} in {bound}{owner.rounds or 'none'}"
+    if report is None or report.alone is None:
+        return entry
+    counted_alone = min(report.alone, owner.rounds - (report.trained - report.alone))
+    if has_model and counted_alone > 0:
+        return f"{entry} ({counted_alone} of them alone)"
+    uncounted = report.trained - owner.rounds
+    return f"{entry} (and trained {uncounted} alone)" if uncounted > 0 else entry
+
+
+def _as_reported(name: str, report: Rounds) -> str:
+    """Word a member's own count. Before its end, or with an older release, it has only the rounds
+    with steps."""
+    if report.trained and report.alone is None:
+        bound = "" if report.has_ended else "at least "
+        return f"{name} trained {bound}{report.trained}"
+    alone = report.alone or 0
+    entry = f"{name} in {report.trained - alone or 'none'}"
+    return f"{entry} (and trained {alone} alone)" if alone else entry

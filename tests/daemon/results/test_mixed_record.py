@@ -1,5 +1,6 @@
 """A run's record and the status, beside the world's own log of who was mixed. Virtual time."""
 
+import re
 from collections import defaultdict
 from dataclasses import replace
 
@@ -15,6 +16,7 @@ from tests.daemon.unreliable_peers import STEPS, begin, finish, owners_of
 pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 ROUNDS = 30
+TOOK_PART = r"[:,] (\w) in (\d+)"
 RING = {"gossip": {"topology": "ring"}}
 MATCHING = {"gossip": {"topology": "random-matching"}}
 
@@ -119,6 +121,8 @@ async def test_the_record_equals_the_log_of_the_learners(peers, names, sections,
         for owner in live:
             run = await record_of(owner)
             assert rounds_by_name(run) == truth
+            line = owner.peer.job.final_models.participation()
+            assert {name: int(count) for name, count in re.findall(TOOK_PART, line)} == truth
             assert missing_names(run) == (set() if is_healthy else {victim.name})
             assert run["is_complete"] is is_healthy
 
@@ -148,6 +152,8 @@ async def test_rounds_that_one_owner_repeats_alone_make_the_run_incomplete(
             f"b took part in {rounds['b']} of {ROUNDS} rounds (its daemon does not answer)"
         )
         assert run["last_complete_round"] is not None
+        line = a.peer.job.final_models.participation()
+        assert re.search(rf"a in {ROUNDS} \(\d+ of them alone\), b in {rounds['b']}$", line)
 
 
 async def test_the_record_of_secure_sums_equals_what_the_model_holds(peers):
