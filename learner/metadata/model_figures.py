@@ -78,7 +78,7 @@ def _text(model: Figures) -> str:
     records = f"{model['records'] or 'the'} held-out record"
     if model["records"] != 1:
         records += "s"
-    if model["groups"] < model["records"]:
+    if 0 < model["groups"] < model["records"]:
         records += f" in {model['groups']} group"
         if model["groups"] != 1:
             records += "s"

@@ -54,7 +54,9 @@ def figures_of(evaluation: Evaluation, round: int, chosen_on: str, *, is_script:
     scores = evaluation.scores
     reported = {"accuracy": evaluation.accuracy, "loss": evaluation.loss, **evaluation.figures}
     if scores is None:
-        own_figures = model_figures(round, reported, chosen_on=chosen_on)
+        # A script with the argument `best` may state its records. An estimate is not shown.
+        records = evaluation.samples if evaluation.samples == evaluation.counted else 0
+        own_figures = model_figures(round, reported, records=records, chosen_on=chosen_on)
         return own_figures if own_figures["figures"] else {}
     uses_reporting_half = chosen_on == OTHER
     part = scores.reporting if uses_reporting_half else scores.all
@@ -94,7 +96,8 @@ def for_file(evaluation: Evaluation | None, shown: Figures, least_records: int) 
             if why_withheld(name, least_records, groups, groups_by_class)
         ]
     figures = {name: value for name, value in shown["figures"].items() if name not in withheld}
-    records = {"records": shown["records"]} if figures and shown["records"] else {}
+    has_checked_records = evaluation.scores is not None and shown["records"]
+    records = {"records": shown["records"]} if figures and has_checked_records else {}
     metadata: dict[str, Any] = {"figures": figures | records}
     if withheld:
         metadata["withheld"] = withheld

@@ -82,6 +82,22 @@ def test_the_records_are_returned_or_else_counted():
         answer({"records": 0.5})
 
 
+@pytest.mark.parametrize(
+    ("best", "figures", "records", "text"),
+    [
+        ("dice", {"dice": 0.5}, 30, "on 30 held-out records"),
+        ("", {"dice": 0.5, "records": 30}, 0, "on the held-out records"),  # as in release 0.7.0
+    ],
+)
+def test_the_last_model_has_the_returned_records(learner, script, best, figures, records, text):
+    script({"w": torch.ones(4)}, evaluate=lambda: {"dice": 0.5, "records": 30}, best=best)
+    learner.configure()
+    learner.round(1, torch.zeros(4))
+    last = learner.ask(Evaluate())[0].last
+    assert (last["figures"], last["records"]) == (figures, records)
+    assert last["text"].endswith(text)
+
+
 def test_an_earlier_candidate_is_scored_and_loaded_with_its_personal_tensors(
     learner, script, tmp_path
 ):
