@@ -10,13 +10,14 @@ Rules kept here:
   steps, but its rounds take only milliseconds;
 - a bottleneck is reported only if slow exchanges are usual: a plan needs a few rounds to adapt, and
   no advice helps against a single repair or absence. During the run, the last MIN_SLOW exchanges
-  must be slow; after it, half of all.
+  must be slow; after it, half of all. For the same reason, the bottleneck is that of most slow
+  exchanges, however long a single one has taken.
 """
 
 from __future__ import annotations
 
 import enum
-from collections import deque
+from collections import Counter, deque
 from dataclasses import dataclass
 
 from daemon.job.state.round_result import RoundResult
@@ -103,18 +104,19 @@ class TimeUse:
         self.whole = Times()  # the sum over the whole run
         self.plan: ExchangePlan | None = None  # the plan of the last exchange
         self.slow_peers: tuple[str, ...] = ()  # whose connections were too slow for the last round
-        self._slow_exchanges = 0  # of the whole run
+        self._slow_exchanges = Counter[Limit]()  # of the whole run, by their bottleneck
         self._recent: deque[Times] = deque(maxlen=KEPT)
         self._plans: deque[ExchangePlan | None] = deque(maxlen=KEPT)
 
     @property
     def usual_plan(self) -> ExchangePlan | None:
-        """The median of the recent plans, which ignores unusual ones, such as a run's last.
+        """The median of the recent plans, without the newest: a run's last one has more bits.
 
         It is the last exchange's `plan` if there are none, or if a member prevents compression now.
         """
+        recent = list(filter(None, self._plans))
         plans = sorted(
-            filter(None, self._plans),
+            recent[:-1] or recent,
             key=lambda plan: (plan["rounds"], plan["overlap"], plan["bits"]),
         )
         return plans[len(plans) // 2] if plans and not self.without_kernels else self.plan
@@ -141,7 +143,7 @@ class TimeUse:
             )
             self._recent.append(times)
             if times.limit is not None:
-                self._slow_exchanges += 1
+                self._slow_exchanges[times.limit] += 1
             self.step_factor = result.step_factor or 1.0
         self.whole += times
 
@@ -154,9 +156,13 @@ class TimeUse:
         if self.whole.lost_s < MIN_LOST_S:
             return None
         if is_over:
-            is_usual = 2 * self._slow_exchanges >= self.whole.exchanges
+            slow = self._slow_exchanges
+            is_usual = 2 * slow.total() >= self.whole.exchanges
         else:
-            is_usual = (
-                sum(bool(times.limit) for times in list(self._recent)[-MIN_SLOW:]) == MIN_SLOW
-            )
-        return self.judged(is_over=is_over).limit if is_usual else None
+            limits = [times.limit for times in self._recent]
+            slow = Counter(filter(None, limits))
+            is_usual = sum(map(bool, limits[-MIN_SLOW:])) == MIN_SLOW
+        overall = self.judged(is_over=is_over).limit
+        if overall is None or not is_usual:
+            return None
+        return max(Limit, key=lambda limit: (slow[limit], limit is overall))

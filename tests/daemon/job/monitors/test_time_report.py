@@ -140,3 +140,17 @@ def test_a_run_is_limited_by_what_slows_most_of_its_exchanges(waits_s, limit):
         result = RoundResult(round_s=1 + wait_s, local_s=1.0, steps_s=1.0, wait_s=wait_s)
         time_use.add(result, partners_s=0.0, is_idle=False)
     assert time_use.limit(is_over=True) is limit
+
+
+def test_one_long_stop_of_the_daemon_is_not_the_limit():
+    progress = train(Progress(), 9, round_s=2, steps_s=0.5, wait_s=1.4)
+    train(progress, 1, round_s=42, steps_s=0.5, wait_s=1.4)
+    assert progress.time_use.limit(is_over=False) is Limit.TRANSFERS
+    assert progress.time_use.limit(is_over=True) is Limit.TRANSFERS
+
+
+def test_the_usual_plan_is_not_that_of_the_last_exchange():
+    progress = Progress()
+    for rounds, bits in [(1, 3), (2, 3), (1, 3), (2, 3), (1, 6)]:
+        train(progress, 1, round_s=1, plan=PLAN | {"rounds": rounds, "bits": bits})
+    assert progress.time_use.usual_plan["bits"] == 3
