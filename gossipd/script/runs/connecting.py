@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 # the next turn meanwhile.
 STATUS_S = 2.0
 SCRIPT = "script"  # the job's model.name for training scripts
+BETWEEN_TURNS = "the daemon prepares, exchanges or mixes this round's models"
 
 
 def connect_in_first_process(ranks: Ranks, connect: Callable[[], Attachment]) -> Attachment:
@@ -153,6 +154,8 @@ def _why_no_turn(target: Target) -> str:
 def _wait_reason_of(status: TrainStatus) -> str:
     if wait := status.get("script_wait"):  # the daemon's wording for scripts; older ones lack it
         return wait
+    if status["state"] == "training":  # only scripts take steps, so name what the daemon does
+        return f"{status['reason'] or BETWEEN_TURNS}; see: gossipctl status"
     reason = f" ({status['reason']})" if status["reason"] else ""
     finding = f"the daemon is {status['state']}{reason}"
     return finding if status["state"] == "starting" else f"{finding}; see: gossipctl status"

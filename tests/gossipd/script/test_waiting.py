@@ -2,12 +2,14 @@
 
 import itertools
 import sys
+from types import SimpleNamespace
 
 import pytest
 
 from gossipd.script import terminal
 from gossipd.script.processes import preemption, process_peers
 from gossipd.script.processes.ranks import current_ranks
+from gossipd.script.runs import connecting
 from gossipd.script.transport import connection
 from gossipd.script.transport.connection import Attachment, Connection
 from gossipd.script.transport.handshake import Welcome
@@ -32,3 +34,18 @@ def test_ctrl_c_says_that_the_partners_go_on(monkeypatch, capsys, error, is_said
     monkeypatch.setattr(process_peers, "_peers", {(1, "socket"): object()})
     process_peers.end_all()
     assert ("partners go on" in capsys.readouterr().err) is is_said
+
+
+@pytest.mark.parametrize(
+    ("state", "reason", "text"),
+    [
+        ("training", "", "the daemon prepares, exchanges or mixes this round's models"),
+        ("training", "fetching the joint model from bob", "fetching the joint model from bob"),
+        ("paused", "by ann", "the daemon is paused (by ann)"),
+    ],
+)
+def test_a_waiting_script_is_told_what_the_daemon_does(monkeypatch, state, reason, text):
+    status = {"state": state, "reason": reason, "script_wait": ""}
+    monkeypatch.setattr(connecting, "call", lambda target, method: status)
+    target = SimpleNamespace(_replace=lambda timeout_s: None)
+    assert connecting._why_no_turn(target) == f"{text}; see: gossipctl status"
