@@ -6,12 +6,15 @@ from cli.control.training import progress as status_rows
 from cli.launcher.watching import progress_of
 from daemon.job.monitors.status_metrics import add_round
 from daemon.job.monitors.time_report import TimeReport
+from daemon.job.state import waiting
 from daemon.job.state.progress import Progress
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.time_use import Limit, TimeUse
 from learner.job.reading import job_from_table
+from tests.daemon.test_plans import Network, lines_of
 from tests.daemon.test_session import training
 from tests.daemon.test_slow_lines import Lines, rows_of, running
+from tests.daemon.unreliable_peers import begin, finish
 
 PLAN = {"bits": 2.5, "rounds": 2, "overlap": 9, "slowest": None}
 
@@ -113,6 +116,21 @@ async def test_an_owner_that_is_not_mixed_is_named_and_took_part_in_few_rounds(p
     assert took_part.endswith("alone)")
 
 
+@pytest.mark.usefixtures("seldom_heartbeats")
+async def test_a_block_that_prevents_compression_is_named(peers, monkeypatch):
+    monkeypatch.setattr(waiting, "MIN_RATE", 1000)  # the model is tiny, and so are the rates
+    network = Network(lines_of("abc"), rounds=24, training={"min_peers": 2})
+    a, b, c = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await a.peer.until(lambda: a.peer.progress.position.round >= 3)
+        await a.peer.job.block(c.peer.id, True)
+        await finish(network.owners, 3000)
+        for owner in (a, b):
+            advice = (await owner.peer.call("train.status"))["time"]["advice"]
+            assert advice.startswith("compression needs all owners to block c, or none")
+
+
 @pytest.mark.parametrize(
     ("waits_s", "limit"), [([0.1] * 30 + [90.0], None), ([9.0] * 80 + [0.1] * 30, Limit.TRANSFERS)]
 )
@@ -122,3 +140,17 @@ def test_a_run_is_limited_by_what_slows_most_of_its_exchanges(waits_s, limit):
         result = RoundResult(round_s=1 + wait_s, local_s=1.0, steps_s=1.0, wait_s=wait_s)
         time_use.add(result, partners_s=0.0, is_idle=False)
     assert time_use.limit(is_over=True) is limit
+
+
+def test_one_long_stop_of_the_daemon_is_not_the_limit():
+    progress = train(Progress(), 9, round_s=2, steps_s=0.5, wait_s=1.4)
+    train(progress, 1, round_s=42, steps_s=0.5, wait_s=1.4)
+    assert progress.time_use.limit(is_over=False) is Limit.TRANSFERS
+    assert progress.time_use.limit(is_over=True) is Limit.TRANSFERS
+
+
+def test_the_usual_plan_is_not_that_of_the_last_exchange():
+    progress = Progress()
+    for rounds, bits in [(1, 3), (2, 3), (1, 3), (2, 3), (1, 6)]:
+        train(progress, 1, round_s=1, plan=PLAN | {"rounds": rounds, "bits": bits})
+    assert progress.time_use.usual_plan["bits"] == 3
