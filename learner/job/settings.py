@@ -182,6 +182,7 @@ class Optimizer:
     decay_steps: int = setting(
         1000, "schedule step: steps between two decays", minimum=1, maximum=10**9
     )
+    # Off by default: it gains 3 points from a rate of 0.01, but ruins a model at the default rate.
     scaling: str = setting(
         "none",
         "multiply lr by the number of peers that train (linear) or by its square root (sqrt). A"
