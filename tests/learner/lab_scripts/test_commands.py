@@ -140,7 +140,8 @@ def test_only_the_first_installed_imports_are_shared(tmp_path):
     assert Script("train.py", directory=str(tmp_path)).leading_imports() == ("os.path", "math")
 
 
-def test_the_flag_job_gives_a_compared_script_its_job(script_file, tmp_path, capsys):
+def test_the_flag_job_gives_a_compared_script_its_job(script_file, tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # each owner gets a copy of the working directory
     job = tmp_path / "job.toml"
     job.write_text('algorithm = "dpsgd"\nmodel.name = "script"')
     command = ["local", "--compare", "--json", "--job", str(job), str(script_file)]
