@@ -116,7 +116,6 @@ def made():
             tensors=b"[]",
             goes_first=lambda peer: peer < local.overlay.my_id,
             stage=local.stage,
-            has_plan=lambda: False,
             counter=RoundCounter(setup, exchange, history=[], had_partners=False),
         ), local
 

@@ -13,6 +13,7 @@ from learner.job.plans import Turn
 from learner.protocol import means, messages, sums
 from learner.protocol.records import Difference, NearTotal
 from learner.protocol.rounds import Contribution
+from learner.protocol.slices import EntryLayout
 
 CLASSES = [*typing.get_args(messages.Command), *typing.get_args(messages.Reply)]
 TEXT = st.text(max_size=40)
@@ -56,6 +57,7 @@ BY_TYPE[tuple[Difference | None, ...]] = st.lists(st.none() | instances(Differen
 BY_TYPE[messages.Scores | None] = st.none() | instances(messages.Scores)
 BY_TYPE[tuple[sums.Term, ...]] = st.lists(instances(sums.Term), max_size=3).map(tuple)
 BY_TYPE[Turn] = instances(Turn)
+BY_TYPE[EntryLayout | None] = st.none() | instances(EntryLayout)
 BY_TYPE[Form] = st.one_of(
     [st.builds(form, *[TEXT for _ in form.__struct_fields__]) for form in typing.get_args(Form)]
 )
