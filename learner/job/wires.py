@@ -10,8 +10,8 @@ first row that fits counts:
 | SLOW_S or more | 20 or more local steps, and data that the job says are similar | sparse |
 | any other | | int8 |
 
-int8 costs no accuracy, and sparse half a percentage point with similar data. A format that conflicts
-with the job's other settings is never taken.
+int8 costs no accuracy, and sparse half a percentage point with similar data. A format that
+conflicts with the job's other settings is never taken.
 """
 
 from __future__ import annotations
