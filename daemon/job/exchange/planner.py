@@ -387,7 +387,7 @@ class Planner:
     def _has_blocked_partner(self) -> bool:
         """Whether a neighbour has blocked one of this peer's partners. A joint model would give it
         that partner's changes."""
-        blocked = self._driver.blocked_by_others()
+        blocked = self._local.view.blocked_by_others()
         return bool(blocked) and not blocked.isdisjoint(map(short, self._training_within(math.inf)))
 
     async def gather(self, trained: Trained) -> Gathered:

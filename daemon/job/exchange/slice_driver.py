@@ -109,7 +109,7 @@ class Driver:
         local = self._local
         view = local.view
         own_state = local.train_state()
-        blocked = self.blocked_by_others()
+        blocked = view.blocked_by_others()
         statuses = {}
         working = set()
         for peer, state in view.states().items():
@@ -127,12 +127,6 @@ class Driver:
         patience_s = self._patience_s(is_short_of_peers=is_short_of_peers)
         self.handle(events.Observed(statuses, frozenset(working), is_held, patience_s))
         self._tell_all()
-
-    def blocked_by_others(self) -> set[str]:
-        """Return the beginnings of the ids that any neighbour has blocked."""
-        view = self._local.view
-        notes = filter(None, map(view.history, view.states()))
-        return {name for note in notes for name in note.blocked}
 
     def has_gone_on(self, peer: str) -> bool:
         """Whether a neighbour is past this peer's head with whole models."""

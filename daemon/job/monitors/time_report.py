@@ -206,8 +206,7 @@ class TimeReport:
         if is_compressed or not self._would_compress():
             return ""
         local = self._local
-        notes = filter(None, map(local.view.history, local.view.states()))
-        blocked_by_others = {name for note in notes for name in note.blocked}
+        blocked_by_others = local.view.blocked_by_others()
         blocked = [
             peer
             for peer in local.overlay.links

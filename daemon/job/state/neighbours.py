@@ -202,6 +202,14 @@ class View:
         neighbour = self._valid_report(peer)
         return None if neighbour is None else neighbour.history
 
+    def blocked_by_others(self) -> set[str]:
+        """Return the beginnings of the ids that any neighbour has blocked."""
+        blocked: set[str] = set()
+        for peer in self.states():
+            if (note := self.history(peer)) is not None:
+                blocked.update(note.blocked)
+        return blocked
+
     def skips_planned_round(self, peer: str, note: Announce) -> bool:
         """Whether `note` skips a round for which the neighbour has sent its conditions, and which
         it has neither announced nor completed."""
