@@ -14,8 +14,8 @@ Rules kept here:
 - a neighbour whose state was invalid, or worse than its status, is neither followed nor awaited
   until it has been in step;
 - after a failed transfer, a neighbour is neither asked nor awaited for a moment. That moment
-  doubles until a transfer succeeds, or the link is new. So one failure excludes nobody, and a
-  neighbour whose transfers keep failing stops nobody.
+  doubles until a transfer succeeds, or the link is new. So one failure excludes no member, and a
+  neighbour whose transfers keep failing stops no other.
 """
 
 from __future__ import annotations

@@ -6,8 +6,8 @@ Rules kept here:
 - a neighbour is *working* if it trains or will train, and has not gone on with whole models. So a
   stalled, paused or silent member, or one with a line that is too slow, stops no other;
 - a member that a neighbour has blocked is not working, so that its changes enter no mean;
-- nobody is left out while a pause holds the job: the order to pause or resume reaches the members
-  at different times, and no round could follow anyway.
+- no member is left out while a pause holds the job: the order to pause or resume reaches the
+  members at different times, and no round could follow anyway.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ class SumPlanner(NoPlan):
         self.turn = Turn(span) if span > 1 else UNPLANNED
 
     def on_steps(self, seconds: float, *, is_idle: bool) -> None:
-        """Record the turn's steps. Nobody waits for those of an idle peer."""
+        """Record the turn's steps. No member waits for those of an idle peer."""
         if is_idle:
             self._steps_s.clear()
         else:
