@@ -317,6 +317,33 @@ async def test_owners_who_become_partners_during_a_turn_get_each_others_notes(pe
         assert [owner.rows[-2]["mixed"] for owner in network.owners] == [1, 1]
 
 
+@pytest.mark.gate
+@pytest.mark.parametrize("later_s", [0.0, 0.5])
+async def test_no_history_is_founded_with_a_partner_that_has_announced_a_whole_model(
+    peers, monkeypatch, later_s
+):
+    """As after a restart, when that partner has decided without this owner's note."""
+    await_conditions = Planner._await_conditions
+
+    async def decide_alone_once(planner):
+        notes = await await_conditions(planner)
+        if planner.exchange_round > 1:
+            return notes
+        if planner._local is network.owners[0].peer.job.local:
+            return {}
+        await trio.sleep(later_s)
+        return notes
+
+    monkeypatch.setattr(Planner, "_await_conditions", decide_alone_once)
+    network = Network(lines_of("ab"), rounds=20, plan={"bits": 4.0, "rounds": 1})
+    async with peers() as start:
+        await begin(start, network.owners)
+        await end(network.owners)
+        for owner in network.owners:
+            assert whole_exchanges(owner) == [1]
+            assert {row["round"] for row in owner.rows if row["mixed"]} == set(range(1, 21))
+
+
 async def test_a_healthy_ring_is_complete(peers):
     network = Network(lines_of("abcde"), rounds=6, gossip={"topology": "ring"})
     async with peers() as start:

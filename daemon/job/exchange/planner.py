@@ -338,7 +338,7 @@ class Planner:
         me = self._local.overlay.my_id
         if self._can_join and self._sees_history and await self._load_kernels():
             return await self._contribute(done)
-        if self._can_join and not decision.sits_out:
+        if self._can_join and not decision.sits_out and not self._has_announced(states):
             head = first_head(self._terms, _by_short_id(states), me=short(me), turn=self.turn)
             if head is not None and await self._load_kernels():
                 return await self._contribute(done, head)
@@ -352,6 +352,11 @@ class Planner:
         self._encode_s = encoded.seconds
         self._reference_digest = None  # the mixing will change the model
         return message
+
+    def _has_announced(self, members: Collection[str]) -> bool:
+        """Whether one of them has announced a whole model for this exchange, and so founds no
+        history. It may have decided before this peer's conditions arrived."""
+        return any(self._local.view.announced(member, self.exchange_round) for member in members)
 
     async def _contribute(self, done: LocalDone, head: Head | None = None) -> Buffer:
         """Begin a sliced exchange, with the first `head` of a new history if that is given."""
