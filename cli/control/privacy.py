@@ -76,7 +76,7 @@ KINDS = {
     "mean": "the result of an average, or a part of it",
     "kept mean": "the last result of an average, for a member that has asked for it",
     "result": "the mean of all sites' changes of a slice of the model, with their mean gradient",
-    "state": "the joint model, its momentum and a sample of all sites' mean gradient, for a\n"
+    "state": "the joint model, its momentum and the mean of all sites' gradients, for a\n"
     "partner that has lost them",
     "probe": "zeros, with which a partner has measured the speed of the line",
     "sketch": "a few numbers that tell whether two models are equal",

@@ -36,7 +36,14 @@ from torch import Tensor
 
 from learner.algorithms.base import Algorithm, Memory
 from learner.algorithms.round import Round
-from learner.algorithms.scaffold import HISTORY, OF_THE_MESSAGE, Scaffold, ScaffoldRound
+from learner.algorithms.scaffold import (
+    HISTORY,
+    OF_THE_MESSAGE,
+    Scaffold,
+    ScaffoldRound,
+    sample_of,
+    without,
+)
 from learner.algorithms.scaffold_gains import Gains
 from learner.algorithms.scaffold_passes import CAP, KEPT, Vectors
 from learner.job.fields import Field
@@ -49,6 +56,8 @@ from learner.training.local_training import CORRECTION_DTYPE
 T = TypeVar("T")
 # The name of the joint weights z in the algorithm's memory, float32 [1, w].
 START = "start"
+# The mean tracker of the last sliced exchange, bfloat16 [1, w] (`learner.exchange.tracker_code`).
+LAST_TRACKER = "last_tracker"
 # The entries of `scaffold`'s memory that may differ between the members. The rest must be the same
 # at all of them. `learner.algorithms.scaffold` lists all entries.
 OWN = ("correction", "capped", "norm", "damping", "step_factor")
@@ -96,9 +105,15 @@ class Reference:
 
 
 def digest_of(memory: Memory) -> str:
-    """Hash the terms of the reference, so that no kernel has to compute r itself."""
+    """Hash the terms of the reference, so that no kernel has to compute r itself, and the last
+    mean tracker."""
+    names = [START]
+    if float(memory.get("beta", 0.0)):
+        names += ["beta", "momentum"]
+    if LAST_TRACKER in memory:
+        names.append(LAST_TRACKER)
     digest = xxhash.xxh3_64()
-    for name in (START, "beta", "momentum") if float(memory.get("beta", 0.0)) else (START,):
+    for name in names:
         digest.update(memory[name].view(torch.uint8).numpy().data)
     return digest.hexdigest()
 
@@ -128,6 +143,13 @@ class JointRound(Round):
         momentum = self.blocks.array(memory["momentum"]) if self._beta else None
         return Reference(self.blocks.array(memory[START]), momentum, self._beta)
 
+    def last_tracker(self) -> Callable[[Block], Halves]:
+        """Return a function that reads a block of the last mean tracker, or zeros without one."""
+        if LAST_TRACKER not in self.algorithm.memory:
+            return lambda block: ZEROS.view(numpy.uint16)[: block.size]
+        last = self.blocks.array(self.algorithm.memory[LAST_TRACKER])
+        return lambda block: last[block.part]
+
     def use_state(self, state: Memory) -> None:
         """Replace the part of the memory that is the same at all members."""
         self.algorithm.memory = {START: state[START]}
@@ -143,6 +165,10 @@ class JointRound(Round):
         joint = self.blocks.array(start)
         self.mix_model(mean, lambda block, mixed: numpy.copyto(joint[block.part], mixed))
         self.algorithm.memory = {START: start}
+
+    def apply_entry(self, mean: JointMean, round: int) -> None:
+        """Like `apply_joint`, for a mean that is the same at all members."""
+        self.apply_joint(mean, round)
 
     def mix_model(self, mean: JointMean, then: Callable[[Block, Floats], T]) -> list[T]:
         """Give the trainer its next model. Call `then` with each block of the mean weights while
@@ -193,6 +219,19 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
             algorithm.memory = {name: memory[name] for name in (*OWN, START) if name in memory}
             algorithm.memory |= {name: memory[name].zero_() for name in ("momentum", "beta")}
         algorithm.memory["round"] = torch.tensor([[round]])
+
+    def apply_entry(self, mean: JointMean, round: int) -> None:
+        """Also keep the mean tracker."""
+        algorithm = self.algorithm
+        last = algorithm.memory.get(LAST_TRACKER)
+        # Beta depends on this sample. So take it from the joint state, which the digest covers.
+        algorithm.memory = without(algorithm.memory, "mean_gradient")
+        if last is not None:
+            algorithm.memory["mean_gradient"] = sample_of(last)
+        self.apply_joint(mean, round)
+        # `update` has left the mean tracker in the lookahead's buffer.
+        tracker = self._weights_in(self._corrector.correction_buffers().lookahead)
+        algorithm.memory[LAST_TRACKER] = tracker.clone() if last is None else last.copy_(tracker)
 
 
 class _CompiledPasses:

@@ -1,7 +1,8 @@
 """Keeps the *joint state* in an algorithm's memory: what all members of a history have alike.
 
-That is the joint weights `start`, and with `scaffold` their momentum and its factor beta. The
-*reference* of a member's changes is start + beta · momentum (`learner.algorithms.joint`).
+That is the joint weights `start`, and with `scaffold` their momentum, its factor beta, and the last
+mean tracker. The *reference* of a member's changes is start + beta · momentum
+(`learner.algorithms.joint`).
 
 An exchange of whole models has the script's weights as they are, so it drops the remainder.
 """
@@ -14,7 +15,7 @@ import torch
 from torch import Tensor
 
 from learner.algorithms.base import Algorithm
-from learner.algorithms.joint import START, JointMean, digest_of, joint_round_of
+from learner.algorithms.joint import LAST_TRACKER, START, JointMean, digest_of, joint_round_of
 from learner.algorithms.scaffold import without
 from learner.errors import LearnerError
 from learner.exchange import joint_state
@@ -82,6 +83,7 @@ class JointModel:
         """Drop the joint model, because the model has changed outside the joint rounds."""
         if self._has_start:
             self._algorithm.memory = without(self._algorithm.memory, START, REMAINDER)
+        self._algorithm.memory = without(self._algorithm.memory, LAST_TRACKER)
         self._has_start = False
         self._may_be_shared = False
         self._weights_of_digest = None
@@ -90,8 +92,6 @@ class JointModel:
         """Make the model before this turn the joint one. After whole models, `dpsgd` has not kept
         that model, so the current one stands in for it."""
         self._ensure_start()
-        # The digest leaves out this sample, so members with equal digests could differ in it.
-        self._algorithm.memory = without(self._algorithm.memory, "mean_gradient")
         self._weights_of_digest = None
 
     def take_in(self, mean: JointMean, round: int, *, is_joint: bool) -> None:
@@ -101,7 +101,11 @@ class JointModel:
         mean is not joint: it differs from peer to peer, and has no remainder.
         """
         remainder = self._algorithm.memory.get(REMAINDER)
-        self.arithmetic.apply_joint(mean, round)
+        if is_joint:
+            self.arithmetic.apply_entry(mean, round)
+        else:
+            self._algorithm.memory = without(self._algorithm.memory, LAST_TRACKER)
+            self.arithmetic.apply_joint(mean, round)
         self._weights_of_digest = None
         self._has_start = True
         self._may_be_shared = is_joint
@@ -111,7 +115,7 @@ class JointModel:
 
     @property
     def digest(self) -> str:
-        """A checksum of the reference, or '' if there is no joint model. It does not protect
+        """A checksum of the joint state, or '' if there is no joint model. It does not protect
         against a Byzantine member.
         """
         if not self._may_be_shared or (start := self._algorithm.memory.get(START)) is None:

@@ -1,7 +1,7 @@
 """The bytes of the *joint state*: what all members with one joint model have in their memory.
 
 The entries follow each other in the order of `_layout`, without a header. The length shows how many
-there are: one with `dpsgd` and in a run's first turn, three for a new joint model of `scaffold`,
+there are: one with `dpsgd` and in a run's first turn, three before the first entry with `scaffold`,
 and otherwise all.
 """
 
@@ -13,8 +13,7 @@ from itertools import accumulate, takewhile
 import torch
 from torch import Tensor
 
-from learner.algorithms.joint import START, digest_of
-from learner.algorithms.scaffold import SAMPLE_VALUES
+from learner.algorithms.joint import LAST_TRACKER, START, digest_of
 from learner.errors import LearnerError
 from learner.protocol.channel import Buffer
 from learner.training.local_training import CORRECTION_DTYPE
@@ -26,7 +25,7 @@ def _layout(weight_count: int) -> dict[str, tuple[torch.dtype, int]]:
         START: (torch.float32, weight_count),
         "momentum": (CORRECTION_DTYPE, weight_count),
         "beta": (CORRECTION_DTYPE, 1),
-        "mean_gradient": (torch.float32, min(weight_count, SAMPLE_VALUES)),
+        LAST_TRACKER: (CORRECTION_DTYPE, weight_count),
     }
 
 
@@ -54,7 +53,6 @@ def decode(data: Buffer, *, weight_count: int, digest: str) -> dict[str, Tensor]
         name: part.clone().view(layout[name][0])[None]
         for name, part in zip(layout, parts, strict=False)
     }
-    # The digest leaves out the sample, whose last bits depend on the processor.
     if digest_of(state) != digest or not all(entry.isfinite().all() for entry in state.values()):
         raise LearnerError("layout", "this joint state is not the one on which the others agree")
     return state

@@ -97,7 +97,7 @@ class LevelCode:
     """The code for the vectors of one model."""
 
     def __init__(self, blocks: Blocks) -> None:
-        self._blocks = blocks
+        self.blocks = blocks
         sizes = blocks.sizes
         by_size = numpy.argsort(sizes, kind="stable")
         self._small_tensors = by_size[sizes[by_size].cumsum() <= SMALL_SHARE * sizes.sum()]
@@ -105,7 +105,7 @@ class LevelCode:
     @cached_property
     def _sample(self) -> tuple[NDArray[numpy.intp], list[NDArray[numpy.intp]]]:
         """The tensor of each sampled value, and the sampled positions within each block."""
-        blocks = self._blocks
+        blocks = self.blocks
         count = blocks.sizes.sum()
         # The sample is random, because evenly spaced values might hit only some columns of a
         # matrix.
@@ -127,7 +127,7 @@ class LevelCode:
 
     def quantize(self, read: Read, bits: float, *, weights: Read | None = None) -> Decoded:
         """The first half of `encode`."""
-        blocks = self._blocks
+        blocks = self.blocks
         inverse_steps = (1 / self._choose_steps(read, bits)).tolist()
         sums = numpy.empty((len(blocks.starts), 2))  # Σ level · value and Σ level²
 
@@ -156,11 +156,11 @@ class LevelCode:
             return compress(b"".join(quads)), compress(b"".join(escaped))
 
         units = numpy.array(decoded.units, "<f4").tobytes()
-        return Coded(units, in_threads(compress_chunk, self._blocks.chunks))
+        return Coded(units, in_threads(compress_chunk, self.blocks.chunks))
 
     def decode(self, coded: Coded) -> Decoded:
         """Check and decompress a vector. Raises ValueError for an invalid one."""
-        blocks = self._blocks
+        blocks = self.blocks
         units = numpy.frombuffer(coded.units, dtype="<f4")
         if len(units) != len(blocks.sizes) or len(coded.chunks) != len(blocks.chunks):
             raise ValueError("the message is of another model")
@@ -171,7 +171,7 @@ class LevelCode:
 
     def _choose_steps(self, read: Read, bits: float) -> NDArray[numpy.float64]:
         """Choose each tensor's step, so that the sample needs `bits` bits for each value."""
-        blocks = self._blocks
+        blocks = self.blocks
         sampled_tensors, positions = self._sample
 
         def survey(block: Block) -> tuple[float, float, Floats]:
@@ -180,7 +180,7 @@ class LevelCode:
             return *kernels.survey(values), values[positions[block.index]]
 
         sums, largest, samples = zip(*blocks.map(survey), strict=True)
-        sample = numpy.abs(numpy.concatenate(samples))
+        sample = numpy.concatenate(samples)
         # A small tensor gets the mean 0, so that it always has the finest step: the one with which
         # its largest value just fits into a level.
         means = blocks.by_tensor(numpy.add, sums) / blocks.sizes
@@ -205,14 +205,23 @@ class LevelCode:
 
 
 def _estimate_bits(in_steps: NDArray[numpy.float64]) -> float:
-    """Estimate the bits for each value from a sample of magnitudes, divided by their steps."""
-    counts = numpy.bincount((in_steps + 1 - ROUND_UP[: len(in_steps)]).astype(numpy.intp))
-    shares = counts[counts > 0] / len(in_steps)
-    sign_bits = 1 - counts[0] / len(in_steps)
-    entropy = float(sign_bits - (shares * numpy.log2(shares)).sum())
+    """Estimate the bits for each value from a sample of values, divided by their steps."""
+    magnitudes = (numpy.abs(in_steps) + 1 - ROUND_UP[: len(in_steps)]).astype(numpy.intp)
+    levels = numpy.where(in_steps < 0, -magnitudes, magnitudes)
+    is_escaped = magnitudes > 1
+    entropy = _entropy(numpy.where(is_escaped, kernels.ESCAPE, levels))
+    # Huffman's code needs a bit for each byte, unless all bytes are equal.
+    if of_escaped := _entropy(levels[is_escaped]):
+        entropy += float(is_escaped.mean()) * max(1.0, of_escaped)
     # zstd needs up to an eighth of a bit more than the entropy. If nearly all quads are zero, it
     # codes their runs, and the second estimate is the smaller one.
     return min(entropy + 0.125, 1.7 * entropy)
+
+
+def _entropy(symbols: NDArray[numpy.intp]) -> float:
+    counts = numpy.bincount(symbols - symbols.min(initial=0))
+    shares = counts[counts > 0] / max(1, len(symbols))
+    return float(-(shares * numpy.log2(shares)).sum())
 
 
 def _count_quads(block: Block) -> int:

@@ -22,6 +22,7 @@ from learner.algorithms.joint import Reference
 from learner.exchange.level_code import Decoded
 from learner.exchange.planned_messages import TRACKER_SHARE, weighted_sum
 from learner.exchange.slice_code import HELD, HIGH, Slice, SliceMessage, Summary
+from learner.exchange.tracker_code import MAX_FACTOR, Tracker
 from learner.kernels.blocks import ZEROS, Block, Floats
 from learner.kernels.loading import kernels
 
@@ -97,7 +98,7 @@ class Reducer:
         slice.own_blocks.map(keep_rest)
         return changes
 
-    def _mean_tracker(self, slice: Slice, terms: Terms, bits: float) -> Decoded | None:
+    def _mean_tracker(self, slice: Slice, terms: Terms, bits: float) -> Tracker | None:
         """A sender without a tracker adds nothing. Return None if there is none."""
         trackers = [(share, message.tracker) for share, message in terms if message.tracker]
         if not trackers:
@@ -108,12 +109,15 @@ class Reducer:
 
         def add_mean(own: Block) -> None:
             for share, tracker in trackers:
-                tracker.add_to(wanted[own.index], own, share)
+                tracker.rest.add_to(wanted[own.index], own, share)
 
         slice.own_blocks.map(add_mean)
         mean = slice.code.quantize(lambda own: wanted[own.index], bits)
         slice.own_blocks.map(lambda own: mean.add_to(wanted[own.index], own, -1.0))
-        return mean
+        factors = weighted_sum(
+            ((share, tracker.factors) for share, tracker in trackers), len(slice.blocks)
+        )
+        return Tracker(factors.clip(-MAX_FACTOR, MAX_FACTOR), mean)
 
 
 def _kept(remainders: dict[int, Floats], slice: Slice) -> dict[int, Floats]:

@@ -22,6 +22,7 @@ from learner.algorithms.joint import JointRound
 from learner.algorithms.scaffold import are_possible_scalars
 from learner.exchange.level_code import Coded, Decoded, LevelCode
 from learner.exchange.planned_messages import finite_floats
+from learner.exchange.tracker_code import MAX_FACTOR, Tracker
 from learner.kernels.blocks import Block, Blocks, Floats
 from learner.protocol.channel import Buffer
 
@@ -48,7 +49,7 @@ class _Encoded(msgspec.Struct, array_like=True, frozen=True):
     """A `SliceMessage` as it is sent, in msgpack."""
 
     changes: Coded
-    tracker: Coded | None
+    tracker: tuple[bytes, Coded] | None  # its factors and its rest
     bounds: bytes
     buffers: bytes
     summary: Summary
@@ -59,7 +60,7 @@ class SliceMessage:
     """A decoded message. Its vectors are read with the blocks `Slice.own_blocks`."""
 
     changes: Decoded
-    tracker: Decoded | None
+    tracker: Tracker | None
     bounds: Floats  # [3, blocks]
     buffers: Floats
     summary: Summary
@@ -79,9 +80,16 @@ class Slice:
         units = [vector.units[block.tensor] for block in self.blocks]
         return Decoded(units, [vector.streams[block.index] for block in self.blocks])
 
+    def cut_tracker(self, tracker: Tracker) -> Tracker:
+        """Return this slice of a tracker of the whole model."""
+        factors = tracker.factors[[block.index for block in self.blocks]]
+        return Tracker(factors, self.cut(tracker.rest))
+
     def write(self, message: SliceMessage) -> bytes:
         """Encode a message."""
-        tracker = None if message.tracker is None else self.code.compress(message.tracker)
+        tracker = None
+        if message.tracker is not None:
+            tracker = message.tracker.factors.tobytes(), self.code.compress(message.tracker.rest)
         encoded = _Encoded(
             self.code.compress(message.changes),
             tracker,
@@ -98,7 +106,7 @@ class Slice:
         summary = message.summary
         piece_norm = 0.0
         if message.tracker is not None:
-            piece = message.tracker.values(next(iter(self.own_blocks)))
+            piece = message.tracker.rest.values(next(iter(self.own_blocks)))
             piece_norm = torch.from_numpy(piece).norm().item()
         is_possible = are_possible_scalars(
             summary.has_tracker, summary.log_norm, piece_norm=piece_norm
@@ -111,7 +119,7 @@ class Slice:
             encoded = msgspec.msgpack.decode(payload, type=_Encoded)
             message = SliceMessage(
                 self.code.decode(encoded.changes),
-                None if encoded.tracker is None else self.code.decode(encoded.tracker),
+                None if encoded.tracker is None else self._read_tracker(*encoded.tracker),
                 finite_floats(encoded.bounds, 3 * len(self.blocks)).reshape(3, -1),
                 finite_floats(encoded.buffers, len(self.buffers)),
                 encoded.summary,
@@ -120,6 +128,13 @@ class Slice:
         except (ValueError, msgspec.DecodeError, RecursionError):
             return None
         return message if _is_possible(message.summary) else None
+
+    def _read_tracker(self, factor_bytes: bytes, rest: Coded) -> Tracker:
+        """Raises ValueError."""
+        factors = finite_floats(factor_bytes, len(self.blocks))
+        if (numpy.abs(factors) > MAX_FACTOR).any():
+            raise ValueError("a factor is out of range")
+        return Tracker(factors, self.code.decode(rest))
 
 
 def _is_possible(summary: Summary) -> bool:

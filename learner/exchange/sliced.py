@@ -25,12 +25,14 @@ from torch import Tensor
 
 from learner.aggregation.pieces import Vector
 from learner.algorithms.joint import JointScaffoldRound
+from learner.exchange import tracker_code
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed, WeightedMessage
 from learner.exchange.joint_model import JointModel
 from learner.exchange.level_code import Decoded, LevelCode, Read
 from learner.exchange.planned_messages import TRACKER_SHARE
 from learner.exchange.reducer import Reducer, weights_in
 from learner.exchange.slice_code import HELD, HIGH, LOW, SliceMessage, Slicing, Summary
+from learner.exchange.tracker_code import Tracker
 from learner.exchange.wire_format import split
 from learner.job.fields import HAS_GRADIENT, LOG_NORM, Field
 from learner.kernels.blocks import ZEROS, Block, Floats
@@ -58,7 +60,7 @@ class _Sent:
     """This peer's change as the reducers decode it."""
 
     changes: Decoded
-    tracker: Decoded | None
+    tracker: Tracker | None
 
 
 @dataclass(slots=True)
@@ -161,7 +163,12 @@ class SlicedExchange:
             log_norm = code.exact_field(exact, LOG_NORM).item()
             summary = Summary(has_tracker, log_norm, is_from_split=summary.is_from_split)
             if has_tracker and not command.is_last:
-                tracker = self._levels.quantize(self._round.tracker(), TRACKER_SHARE * bits)
+                tracker = tracker_code.compress(
+                    self._round.tracker(),
+                    self._round.last_tracker(),
+                    TRACKER_SHARE * bits,
+                    code=self._levels,
+                )
                 bits *= 1 - TRACKER_SHARE
         changes = self._levels.quantize(change, bits, weights=weights)
         turn.sent = _Sent(changes, tracker)
@@ -174,7 +181,7 @@ class SlicedExchange:
             slice.write(
                 SliceMessage(
                     slice.cut(changes),
-                    None if tracker is None else slice.cut(tracker),
+                    None if tracker is None else slice.cut_tracker(tracker),
                     sent_bounds[:, [block.tensor for block in slice.blocks]],
                     exact[slice.buffers],  # the buffers are the first of the exact values
                     summary,
@@ -283,6 +290,7 @@ class _EntryMean:
     ) -> None:
         self._round = joint.arithmetic
         self._reference = joint.arithmetic.reference()
+        self._last_tracker = joint.arithmetic.last_tracker()
         self._remainder = joint.remainder()
         self._slicing = slicing
         self._results = results
@@ -321,7 +329,7 @@ class _EntryMean:
         result = self._results.get(number)
         if result is None or result.tracker is None:
             return ZEROS[: block.size]
-        return result.tracker.values(own)
+        return result.tracker.values(own, self._last_tracker(block))
 
     def own_tracker(self, block: Block) -> tuple[Floats, float] | None:
         number, _ = self._slicing.place_of(block)
@@ -330,8 +338,10 @@ class _EntryMean:
         assert self._turn is not None
         assert self._turn.sent is not None
         tracker = self._turn.sent.tracker
+        if tracker is None:
+            return None
         share = self._results[number].summary.has_tracker
-        return None if tracker is None else (tracker.values(block), share)
+        return tracker.values(block, self._last_tracker(block)), share
 
     def mix(self, block: Block, own: Floats) -> Floats:
         """Overwrite a block of this peer's weights `own` with the next joint ones."""

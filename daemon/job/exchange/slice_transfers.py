@@ -56,8 +56,8 @@ log = logging.getLogger("gossipd.train")
 
 ALL = "all"
 PURPOSE = "result of a slice"  # of a reducer's signature
-# A joint state has the bytes of 1.5 models, and a few sampled values of other vectors. No other
-# blob is larger, apart from the headers of a tiny model.
+# A joint state has the bytes of two models. No other blob is larger, apart from the headers of a
+# tiny model.
 MAX_MODELS = 2
 MAX_EXTRA_BYTES = 1 << 20
 

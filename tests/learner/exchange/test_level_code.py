@@ -40,6 +40,15 @@ def test_the_size_is_as_asked_and_the_error_near_the_least_possible(bits):
     assert 2**-taken < error(arrived, values) < 2 ** -(0.65 * (taken - 0.15))
 
 
+@pytest.mark.parametrize("spread", [0.0, 0.1])
+def test_values_of_one_sign_spend_no_bit_on_it(spread):
+    values = 1 + spread * noise(sum(SIZES))
+    arrived, taken = sent(values, 1)
+    assert taken < 1.12
+    assert arrived.all()
+    assert error(arrived, values) < 0.3
+
+
 def test_each_tensor_gets_its_share_whatever_its_scale_and_small_ones_are_fine():
     scales = torch.tensor([1e4, 1.0, 1e-9, 3.0]).repeat_interleave(torch.tensor(SIZES))
     values = noise(sum(SIZES)) * scales

@@ -294,7 +294,7 @@ def test_faults_end_with_one_model_and_only_a_fork_downloads(planned, conditions
     for _ in range(11):
         sent = sum(peers.bytes_sent)
         peers.step()
-        states += (sum(peers.bytes_sent) - sent) // (10 * WEIGHTS)  # with a sample of the tracker
+        states += (sum(peers.bytes_sent) - sent) // (8 * WEIGHTS)  # the size of a joint state
     peers._faults._conditions = Conditions()
     peers.step()
     assert (peers.x == peers.x[0]).all()

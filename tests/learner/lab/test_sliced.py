@@ -117,7 +117,13 @@ def with_summary(**fields):
     )
 
 
+def with_huge_factors(tracker):
+    factors, rest = tracker
+    return numpy.full(len(factors) // 4, 1e9, "f4").tobytes(), rest
+
+
 DAMAGES = [
+    lambda payload: changed(payload, tracker=with_huge_factors),
     lambda payload: payload[:-9],
     lambda payload: changed(payload, changes=with_nan),
     lambda payload: changed(payload, bounds=lambda bounds: bounds[:-4]),
