@@ -87,6 +87,7 @@ TINY = torch.finfo(torch.float32).tiny  # added to avoid log(0) and division by 
 # - "step_factor", [n, 1]: what the next turn's change is multiplied by. That is s, but 1 at a peer
 #   that is alone, and the partners' s at a peer without gradients;
 # - "mean_gradient": a sample of the last mean tracker;
+# - "last_tracker": all of it, only after a sliced exchange (`learner.algorithms.joint`);
 # - "norm", [n, 1]: the norm with which the next mean gradient is compared;
 # - "round", [n, 1]: the last round that had a gradient;
 # - "start": the weights at the start of the round, until `apply`;
@@ -329,8 +330,8 @@ class ScaffoldRound(Round):
     def update(self, passes: Passes) -> None:
         """Run two passes over the weights, and choose the next turn's gains, damping and beta.
 
-        The first pass stores the mean tracker. The second mixes the model, and updates the
-        correction and the momentum.
+        The first pass stores the mean tracker in the lookahead's buffer, where it stays until the
+        next `snapshot`. The second mixes the model, and updates the correction and the momentum.
         """
         algorithm = self.algorithm
         memory = algorithm.memory

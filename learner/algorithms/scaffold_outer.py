@@ -51,7 +51,7 @@ class Evidence:
     is_usable: Tensor  # whether the mean tracker has a partner's, and none that is huge, [n, 1]
     agreement: Tensor  # r, [n, 1]
     mean_tracker: Tensor  # G, [n, k]; zeros where it is not usable
-    last_mean_tracker: Tensor  # the same of the exchange before, or zeros
+    last_mean_tracker: Tensor  # G of the exchange before, or zeros if that is not known
     steps_move: Tensor  # the model's move without the lookahead, s·u, [n, k]
     model: Tensor  # x after the exchange, [n, k]
 

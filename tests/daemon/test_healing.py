@@ -14,6 +14,7 @@ from daemon.job.state.messages import Announce, Conditions, InHistory, TrainStat
 from learner.protocol.messages import Working
 from learner.protocol.slices import TakeJointState
 from learner.slices.history import Report
+from learner.slices.succession import first_head
 from overlay.machine.reach import Reach
 from tests.daemon.test_plans import (
     STEPS,
@@ -319,7 +320,7 @@ async def test_owners_who_become_partners_during_a_turn_get_each_others_notes(pe
 
 @pytest.mark.gate
 @pytest.mark.parametrize("later_s", [0.0, 0.5])
-async def test_no_history_is_founded_with_a_partner_that_has_announced_a_whole_model(
+async def test_a_founder_sends_a_whole_model_to_a_partner_that_waits_for_one(
     peers, monkeypatch, later_s
 ):
     """As after a restart, when that partner has decided without this owner's note."""
@@ -342,6 +343,38 @@ async def test_no_history_is_founded_with_a_partner_that_has_announced_a_whole_m
         for owner in network.owners:
             assert whole_exchanges(owner) == [1]
             assert {row["round"] for row in owner.rows if row["mixed"]} == set(range(1, 21))
+
+
+@pytest.mark.gate
+async def test_no_history_is_founded_again_with_a_partner_that_has_fallen_silent(
+    peers, monkeypatch
+):
+    foundings = []
+    contribute = Planner._contribute
+
+    async def found_beside_silence(planner, done, head=None):
+        if head is not None:
+            foundings.append((planner, planner.exchange_round))
+        return await contribute(planner, done, head)
+
+    def from_second_turn(terms, states, *, me, turn):
+        return None if states[me].round == 1 else first_head(terms, states, me=me, turn=turn)
+
+    monkeypatch.setattr("daemon.job.exchange.planner.first_head", from_second_turn)
+    monkeypatch.setattr(Planner, "_contribute", found_beside_silence)
+    network = Network(lines_of("ab"), rounds=21, plan={"bits": 4.0, "rounds": 4})
+    silent = network.owners[1]
+    silent.hangs[2] = 60.0
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(silent, 1)
+        await trio.sleep(0.1)
+        with monkeypatch.context() as silence:
+            silence.setattr(silent.peer.job.local, "send", lambda *_: None)
+            await trio.sleep(60)
+        await end(network.owners)
+    assert foundings
+    assert len(foundings) == len(set(foundings))
 
 
 async def test_a_healthy_ring_is_complete(peers):

@@ -10,6 +10,8 @@ Rules kept here:
 - a note is sent when a turn begins, so that it travels during the steps. In the first turn, it is
   sent after the steps;
 - a peer that finds a history among its neighbours joins that, and waits for no note;
+- a turn founds a history only once. If that has led to no entry, the repeated turn sends a whole
+  model, because the same notes would fail again. Their sender may be silent, or wait for a model;
 - a member that is out of step, as after a join, ends its turn with the others' next exchange;
 - a round waits for every line of at least MIN_RATE, so a slow line does not reduce a member's
   weight in the average;
@@ -117,6 +119,7 @@ class Planner:
         self._informed: set[str] = set()  # the neighbours to which those were sent
         self._mixed_with: Collection[str] = ()  # in the last exchange
         self._turn_began = 0.0
+        self._founded_after: int | None = None  # the completed round at the last founding
         # The digest of a model that neighbours may have too: '' if there is none, None while only
         # the learner knows it.
         self._reference_digest: str | None = None
@@ -338,9 +341,11 @@ class Planner:
         me = self._local.overlay.my_id
         if self._can_join and self._sees_history and await self._load_kernels():
             return await self._contribute(done)
-        if self._can_join and not decision.sits_out and not self._has_announced(states):
+        completed = self._local.progress.position.round
+        if self._can_join and not decision.sits_out and completed != self._founded_after:
             head = first_head(self._terms, _by_short_id(states), me=short(me), turn=self.turn)
             if head is not None and await self._load_kernels():
+                self._founded_after = completed
                 return await self._contribute(done, head)
         if decision.needs_kernels(is_with_all=self._is_with_all) and not await self._load_kernels():
             decision = decision.as_plain_gossip()  # this peer sends a whole message
@@ -352,11 +357,6 @@ class Planner:
         self._encode_s = encoded.seconds
         self._reference_digest = None  # the mixing will change the model
         return message
-
-    def _has_announced(self, members: Collection[str]) -> bool:
-        """Whether one of them has announced a whole model for this exchange, and so founds no
-        history. It may have decided before this peer's conditions arrived."""
-        return any(self._local.view.announced(member, self.exchange_round) for member in members)
 
     async def _contribute(self, done: LocalDone, head: Head | None = None) -> Buffer:
         """Begin a sliced exchange, with the first `head` of a new history if that is given."""

@@ -187,7 +187,8 @@ class Transfers:
         is_in_run = head.is_open and head.next_round <= job.training.rounds
         if not (has_slices and has_parts and has_turn and is_in_run):
             raise ValueError("it has an impossible plan")
-        log.info("taking the joint state of round %d from %s", head.round, fetch.peer)
+        if len(payload):  # founders with one state only agree on its head
+            log.info("taking the joint state of round %d from %s", head.round, fetch.peer)
         return JointState(head, payload)
 
     async def _download(

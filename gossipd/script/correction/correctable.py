@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 # The bytes that SCAFFOLD needs for each trained value beyond what dpsgd needs
 # (docs/measurements/speed.md): in the learner, and in the segments.
-LEARNER_BYTES = 12
+LEARNER_BYTES = 14
 SEGMENT_BYTES = 8
 # The same in the script's process: for the sum of the gradients, for the correction, and at most
 # during one step for the lookahead and a copy of the weights.
