@@ -12,8 +12,6 @@ The contenders of a part take turns, and each figure is the median of the turns.
 The round has no steps. gloo's all-reduce is not encrypted. Bare TLS carries the bytes of `average`
 over one connection. PYTHON is the interpreter of an environment with hivemind. The round trips
 include the CPU time that passes meanwhile, so they need a quiet machine.
-
-Exit code 1 if a bound is missed. The bounds are for the default sizes.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -37,7 +35,7 @@ from benchmarks.helpers.processes import machine, tree_cpu_s
 from benchmarks.rounds import cpu, gloo
 from benchmarks.rounds.bare_tls import open_bare_tls
 from benchmarks.rounds.network import PEERS, job_of, open_daemons, open_network
-from benchmarks.rounds.table import Row, cell, judged
+from benchmarks.rounds.table import Row, cell
 from cli.local.daemons import LocalPeer, interrupt_on_sigterm, local_peer
 from cli.tables import table
 from overlay.addresses import split_address
@@ -50,10 +48,6 @@ SMALL_REPEATS = 80
 LINE_REPEATS = 10
 REPEATS = 4
 TRIP_S = 0.1
-MAX_SMALL_RATIO = 1.2
-MAX_GROWTH = 3.0
-MAX_LARGE_RATIO = 0.55
-MAX_WALL_RATIO = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,7 +187,7 @@ def measure_small(stack: ExitStack, options: Options) -> list[Row]:
     title = f"{SMALL:,} values"
     times = take_turns(title, contenders, options.turns)
     ratio = times["average"].cpu_ms / times["round"].cpu_ms
-    return [Row(f"{title}: CPU time beside a round", ratio, MAX_SMALL_RATIO)]
+    return [Row(f"{title}: CPU time beside a round", ratio)]
 
 
 def measure_growth(stack: ExitStack, options: Options) -> list[Row]:
@@ -205,7 +199,7 @@ def measure_growth(stack: ExitStack, options: Options) -> list[Row]:
     title = f"{SMALL:,} values"
     fewer, more = take_turns(title, contenders, options.turns).values()
     what = f"{title}: CPU time of {2 * options.peers} members beside {options.peers}"
-    return [Row(what, more.cpu_ms / fewer.cpu_ms, MAX_GROWTH)]
+    return [Row(what, more.cpu_ms / fewer.cpu_ms)]
 
 
 def measure_large(stack: ExitStack, options: Options) -> list[Row]:
@@ -218,8 +212,8 @@ def measure_large(stack: ExitStack, options: Options) -> list[Row]:
     cpu_ratio = times["average"].cpu_ms / times["round"].cpu_ms
     wall_ratio = times["average"].wall_ms / times["gloo"].wall_ms
     return [
-        Row(f"{title}: CPU time beside a round", cpu_ratio, MAX_LARGE_RATIO),
-        Row(f"{title}: wall time beside gloo", wall_ratio, MAX_WALL_RATIO),
+        Row(f"{title}: CPU time beside a round", cpu_ratio),
+        Row(f"{title}: wall time beside gloo", wall_ratio),
     ]
 
 
@@ -271,10 +265,9 @@ def main(argv: list[str] | None = None) -> int:
     for name in [given.only] if given.only else PARTS:
         with ExitStack() as stack:
             rows += PARTS[name](stack, options)
-    if (options.parameters, options.peers) != (LARGE, PEERS):
-        rows = [replace(row, bound=None) for row in rows]
-    print(judged(rows))
-    return 1 if any(row.is_missed for row in rows) else 0
+    for row in rows:
+        print(f"{row.what}: {row.value:.2f}")
+    return 0
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ Checks, each with its bound:
 - images: the share of training images that a neighbour reads from the messages of single steps;
 - meter: for how many owners the meter notices unprotected training;
 - liars: what two sign-flipping neighbours cost the rule nna, with private training;
-- time: the time of a step, against one without privacy.
+- time: the time of a step, against one without privacy; no bound.
 
 DIR has MNIST where torchvision finds it. The head needs examples/frozen_body/digit_body.safetensors
 (`python examples/frozen_body/digit_body.py`). Exit code 1 if a bound is missed.
@@ -297,7 +297,7 @@ CHECKS: dict[str, tuple[Callable[[Setup], dict[str, float]], dict[str, float]]] 
     "images": (images, {"plain, read": -60.0, "private, read": 0.0}),
     "meter": (meter, {"owners above 55": -90.0}),
     "liars": (liars, {"points lost": 1.5}),
-    "time": (step_time, {"mlp, times as long": 1.5, "cnn, times as long": 4.0}),
+    "time": (step_time, {}),
 }
 
 

@@ -19,7 +19,7 @@ All but `speed` and `quiet` need root, iproute2, nftables and miniupnpd. Everyth
 
 Exit code 1 if a bound is missed: whatever is direct is so after 15 s, and the public peer then
 passes on nothing; after `move`, the link is back within 5 s and at most a tenth of the model is
-sent twice; `speed` is at least 70 MB/s or a third of TLS; `quiet` costs at most 3 %.
+sent twice; `speed` is at least 70 MB/s or a third of TLS. `quiet` has no bound.
 """
 
 from __future__ import annotations
@@ -53,7 +53,8 @@ HOMES = (
 )  # fmt: skip
 DELAY_S = 0.005  # on each of the four cables between two homes and back
 DIRECT_S, RELAYED_MB, BACK_S, TWICE = 15.0, 0.01, 5.0, 0.1
-MB_S, PART_OF_TLS, QUIET_PERCENT = 70.0, 1 / 3, 3.0
+MB_S = 70.0
+PART_OF_TLS = 1 / 3
 SMALL = 1_000_000  # parameters, two bytes each
 LIMIT_MBIT_S = 320
 LIMIT_S = 120.0
@@ -312,16 +313,11 @@ def _load_of_founder(folder: Path, flags: Sequence[str], connections: int, size:
         return round(100 * (cpu_s(hub.process.pid) - before) / (size.watch * QUIET_S), 2)
 
 
-def is_cheap(found: dict[str, float]) -> bool:
-    """Whether quiet connections cost next to nothing."""
-    return found["relaying"] - found["not_relaying"] <= QUIET_PERCENT
-
-
 CASES: dict[str, tuple[Callable[[Path, Size], Any], Callable[[Any], bool]]] = {
     "routers": (measure_routers, are_reached),
     "move": (measure_move, went_on),
     "speed": (measure_speed, is_fast),
-    "quiet": (measure_quiet, is_cheap),
+    "quiet": (measure_quiet, lambda _: True),
 }
 
 

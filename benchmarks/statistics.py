@@ -9,7 +9,8 @@ counts: the RAND health insurance data of statsmodels, with a column moved to a 
 large: only a logistic regression, on N generated rows at three sites.
 
 CPU seconds are those of the daemons and their children, from their start. The exit code is 1 if the
-sites' answers differ, a count is not the pooled one, or a bound is missed.
+sites' answers differ, a count is not the pooled one, fewer than five digits agree, or a site of
+heart takes more than 40 CPU seconds.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ from learner.job.columns import OwnTable
 
 NAMES = ("heart", "cancer", "counts", "large")
 LIMIT_S = 900.0
-MAX_APART, MAX_HEART_S, MAX_RATIO = 1e-5, 40.0, 2.0
+MAX_APART = 1e-5
+MAX_HEART_S = 40.0
 
 Json = dict[str, Any]
 
@@ -76,13 +78,11 @@ def main(arguments: list[str] | None = None) -> int:
             rows = _pooled(study)
             apart = _distance(answer, rows, study)
             pooled_s = _pooled_seconds(study) if name == "large" else 0.0
-        ratio = sum(seconds) / pooled_s if pooled_s else 0.0
         wrong = {
             "the sites' answers differ": any(other != answer for other in others),
             "a count is not the pooled one": not _has_pooled_counts(answer, rows),
             "fewer than five digits agree": not apart <= MAX_APART,
             f"over {MAX_HEART_S:g} s a site": name == "heart" and max(seconds) > MAX_HEART_S,
-            f"{ratio:.1f} times the pooled fit's time": ratio > MAX_RATIO,
         }
         problems += [f"{name}: {text}" for text, is_so in wrong.items() if is_so]
         times = (

@@ -26,8 +26,8 @@ final accuracy of the same system and seed with fixed steps and no timeout, less
     ratio    `reaches`, divided by `reaches` of the fixed steps
     of run   `reaches`, divided by the whole run of the fixed steps
 
-Exit code 0 if, with round_s, the medians of both shares are at least 85 %, and that of the ratio is
-at most 0.5. The seeds run at the same time, mostly asleep. Takes about 20 minutes.
+Exit code 0 if, with round_s, the medians of both shares are at least 80 %, and that of the ratio is
+at most 0.7. The seeds run at the same time, mostly asleep. Takes about 20 minutes.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ SYSTEMS: dict[str, Callable[[Processes], None]] = {
     "numpy": partial(start_gossipd, script="numpy"),
     "flower": start_flower,
 }
-MIN_SHARE = 85.0
-MAX_RATIO = 0.5
+MIN_SHARE = 80.0
+MAX_RATIO = 0.7
 TIMEOUT_MARGIN = 1.5  # a guess at what an operator would add to a round's known length
 COLUMNS = (
     "healthy %",

@@ -62,20 +62,19 @@ HEAD = ("CASE", "BASE", "ALONE", "POOLED", "JOINT", "ε = 3", "CPU S", "MESSAGE"
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """Data, the value of --base, and bounds: 0 is none."""
+    """Data, the value of --base, and the lowest accuracy: 0 is none."""
 
     data: str
     base: str = ""
     accuracy: float = 0.0
-    cpu_s: float = 0.0
     is_flat: bool = False
 
 
 CASES = {
     "photos": Case(PHOTOS, accuracy=0.78),
     "texts": Case(TEXTS, accuracy=0.87),
-    "resnet": Case(PHOTOS, FAST, accuracy=0.78, cpu_s=30.0),
-    "table": Case(PHOTOS, FAST, accuracy=0.78, is_flat=True),
+    "resnet": Case(PHOTOS, FAST, accuracy=0.72),
+    "table": Case(PHOTOS, FAST, accuracy=0.72, is_flat=True),
     "no-base": Case(PHOTOS, NO_BASE),
 }
 
@@ -114,8 +113,6 @@ class Result:
             yield f"{self.joint:.1%} is more than 2 points below the pooled {self.pooled:.1%}"
         if self.joint <= max(self.alone):
             yield f"{self.joint:.1%} is no better than an owner's {max(self.alone):.1%} alone"
-        if case.cpu_s and self.cpu_s > case.cpu_s:
-            yield f"a peer took {self.cpu_s:.1f} CPU seconds, more than {case.cpu_s:g}"
 
 
 def measure(

@@ -12,8 +12,10 @@ is 0.6 % of a line, and 3 % of a slow one. The table has this figure for each ru
 
     case                                             bounds
     two         two owners, with half of the records
-    four        four owners                          2 points, or 3 % of the loss, behind loopback
-    eight       eight owners                         3 points, or 4 %, behind loopback
+    four        four owners                          2 points, or 3 % of the loss, behind loopback;
+                                                     65 % in steps; 7 bits a weight and exchange
+    eight       eight owners                         3 points, or 4 %, behind loopback;
+                                                     55 % in steps; 7 bits a weight and exchange
     sixteen     sixteen owners                       60 % in steps; 7 bits a weight and exchange
     thirty-two  in the laboratory, computed times    5 points behind `four`, when that has ended
     secure      four, with secure aggregation        35 % in steps

@@ -37,8 +37,8 @@ class Case:
 
 CASES = {
     "two": Case((1, 1)),
-    "four": Case((1, 1, 1, 1), 2.0, 3.0),
-    "eight": Case((1,) * 8, 3.0, 4.0),
+    "four": Case((1, 1, 1, 1), 2.0, 3.0, min_share=0.65, max_bits=7.0),
+    "eight": Case((1,) * 8, 3.0, 4.0, min_share=0.55, max_bits=7.0),
     "sixteen": Case((1,) * 16, min_share=0.6, max_bits=7.0),
     "thirty-two": Case((1,) * 32, is_simulated=True, max_behind_four=5.0),
     "secure": Case((1, 1, 1, 1), is_secure=True, min_share=0.35),

@@ -1,1 +1,1 @@
-"""Invented tables, and how fast a large one is loaded."""
+"""Invented tables, in the forms in which people save them."""

@@ -1,6 +1,10 @@
-"""`python -m benchmarks` runs the commands of the page of measurements."""
+"""`python -m benchmarks` runs the guards, and the commands of the pages of measurements."""
 
-from benchmarks.__main__ import commands, measure
+import pytest
+
+from benchmarks import __main__ as runner
+from benchmarks.__main__ import GUARDS, commands, has_passed, main, measure
+from tests.benchmarks.test_smallest_forms import benchmarks
 
 
 def test_commands_are_found_once_also_across_lines():
@@ -10,9 +14,36 @@ def test_commands_are_found_once_also_across_lines():
     assert commands(page) == ["python -m a", "gossipd demo"]
 
 
-def test_a_command_leaves_its_output_and_exit_code_and_is_not_repeated(tmp_path):
-    command = "python -c 'import sys; print(sys.argv[1]); sys.exit(3)' DIR"
-    assert measure(command, tmp_path / "mnist", tmp_path) == 3
-    (file,) = tmp_path.iterdir()
-    assert f"{tmp_path / 'mnist'}\nexit code 3" in file.read_text()
-    assert measure(command, tmp_path / "mnist", tmp_path) == 0
+@pytest.mark.parametrize("code", [0, 3])
+def test_a_command_leaves_its_output_and_exit_code_and_a_failure_is_shown(tmp_path, capsys, code):
+    command = f"python -c 'import sys; print(sys.argv[1]); sys.exit({code})' DIR"
+    file = tmp_path / "figures.txt"
+    assert measure(command, tmp_path / "mnist", file) == code
+    assert f"{tmp_path / 'mnist'}\nexit code {code}" in file.read_text()
+    assert has_passed(file) == (code == 0)
+    assert (str(tmp_path / "mnist") in capsys.readouterr().out) == (code != 0)
+
+
+def test_each_guard_is_a_benchmark():
+    assert {command.split()[0] for command in GUARDS.values()} <= benchmarks().keys()
+
+
+def test_a_second_call_repeats_the_guards_and_what_has_failed(tmp_path, monkeypatch, capsys):
+    ran = []
+
+    def fail_in_scale(command, data, file):
+        ran.append(file.stem)
+        code = int(command.startswith("python -m benchmarks.scale"))
+        file.write_text(f"exit code {code} after 1 s\n")
+        return code
+
+    monkeypatch.setattr(runner, "measure", fail_in_scale)
+    words = ["--data", str(tmp_path), "--into", str(tmp_path)]
+    assert main(words) == 0
+    assert ran == list(GUARDS)
+    assert main([*words, "--all"]) == 1
+    ran.clear()
+    assert main([*words, "--all"]) == 1
+    *guards, failed = ran
+    assert guards == list(GUARDS)
+    assert capsys.readouterr().out.endswith(f"failed: {failed}\n")

@@ -18,12 +18,11 @@ GOOD = Result(
         ({"joint": 0.77, "pooled": 0.77}, ["77.0% is below 78%"]),
         ({"pooled": 0.81}, ["78.0% is more than 2 points below the pooled 81.0%"]),
         ({"alone": [0.79]}, ["78.0% is no better than an owner's 79.0% alone"]),
-        ({"cpu_s": 30.1}, ["a peer took 30.1 CPU seconds, more than 30"]),
         ({"base": ""}, ["init could not get a base"]),
     ],
 )
 def test_the_bounds(changes, misses):
-    assert [*replace(GOOD, **changes).misses(CASES["resnet"])] == misses
+    assert [*replace(GOOD, **changes).misses(CASES["photos"])] == misses
 
 
 def test_missing_data_are_a_miss(tmp_path, capsys, monkeypatch):

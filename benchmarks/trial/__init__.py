@@ -1,1 +1,0 @@
-"""A script in the laboratory: what that costs, and a yardstick from outside."""
