@@ -16,10 +16,13 @@ Exit code 1 if a command has failed or missed a bound.
 from __future__ import annotations
 
 import argparse
+import gzip
 import re
 import shlex
+import shutil
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -38,7 +41,7 @@ GUARDS = {
     "large-models": "real_size --only learner daemons --millions 25",
     "stragglers": "goodput --only pytorch",
     "crashes": "detection --peers 10 --kills 3 --idle-s 5 --busy-s 15",
-    "healing": "healing --worlds 60 --members 40",
+    "healing": "healing --worlds 200 --members 40",
     "footprint": "footprint --idle-s 10",
     "secure-sums": "secure_sums heart bytes --data DIR --seeds 3",
     "privacy": "privacy mlp images --data-dir DIR --seeds 1",
@@ -66,13 +69,26 @@ def main(arguments: list[str] | None = None) -> int:
     due = {name: f"python -m benchmarks.{GUARDS[name]}" for name in given.only}
     if given.all:
         due |= _due_figures(given.into)
-    failed = [
-        name
-        for name, command in due.items()
-        if measure(command, given.data.resolve(), given.into / f"{name}.txt")
-    ]
+    with tempfile.TemporaryDirectory(prefix="gossipd-") as folder:
+        data = Path(folder)
+        provide_data(given.data.resolve(), data)
+        failed = [name for name in due if measure(due[name], data, given.into / f"{name}.txt")]
     print(f"failed: {', '.join(failed)}" if failed else f"all {len(due)} have passed")
     return int(bool(failed))
+
+
+def provide_data(source: Path, folder: Path) -> None:
+    """Link the data sets into `folder`. Unpack MNIST, because torchvision reads no .gz file."""
+    for entry in source.iterdir():
+        if entry.name != "MNIST":
+            (folder / entry.name).symlink_to(entry)
+    raw = folder / "MNIST" / "raw"
+    raw.mkdir(parents=True)
+    for file in source.glob("MNIST/raw/*"):
+        if file.suffix == ".gz":
+            (raw / file.stem).write_bytes(gzip.decompress(file.read_bytes()))
+        else:
+            shutil.copyfile(file, raw / file.name)
 
 
 def _due_figures(into: Path) -> dict[str, str]:

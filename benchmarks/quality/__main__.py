@@ -13,7 +13,8 @@ with its damping held at 1. With --results, an interrupted measurement goes on w
 The exchange `overlap` has whole models every 30 steps, 20 of which are taken during the exchange.
 
 Exit code 1 if the default is behind FedAvg by more than 2 points (5 % of an error) in more than
-four cases, or in one with IID data; if it collapses; or if its mean accuracy is below 0.7.0's.
+four cases, or in one with IID data; if it collapses; if it lacks a lead that `report.MIN_LEADS`
+names; or if its mean accuracy is below 0.7.0's.
 """
 
 from __future__ import annotations

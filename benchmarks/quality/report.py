@@ -8,12 +8,23 @@ from collections.abc import Mapping, Sequence
 from statistics import fmean
 
 from benchmarks.quality.runs import DEFAULT, FEDAVG, METHODS, RELEASE, Results
-from benchmarks.quality.tasks import LATER_TASKS, scores_error
+from benchmarks.quality.tasks import LATER_TASKS, scores_error, steps_of
 
 MAX_POINTS = 2.0
 MAX_ERROR_SHARE = 0.05
 MAX_BEHIND = 4  # cases
 COLLAPSE = 0.5  # a run with less than this share of FedAvg's lowest accuracy has collapsed
+# The least lead over FedAvg, in points or in per cent of its error, with each task's own steps.
+# `adam-one-class` and `heads` lose theirs without the correction, and `short-sgd` without momentum.
+MIN_LEADS = {
+    ("adam-one-class", "falling", "whole"): 40.0,
+    ("disjoint", "falling", "whole"): 6.0,
+    ("disjoint", "falling", "planned"): 6.0,
+    ("short-sgd", "falling", "whole"): 10.0,
+    ("short-sgd", "falling", "planned"): 8.0,
+    ("heads", "falling", "whole"): 14.0,
+    ("heads", "falling", "planned"): 33.0,
+}
 
 Cases = Mapping[tuple[str, str, str], Mapping[str, Sequence[float]]]  # each method's scores
 
@@ -48,7 +59,22 @@ def print_report(results: Results) -> bool:
             scores = cases[case]
             cells = [f"{fmean(scores[name]):.4g}" if name in scores else "" for name in methods]
             print(f"| {' | '.join([*case, *cells, ', '.join(_better(case[0], scores))])} |")
-    return _print_verdicts(cases)
+    holds = _print_verdicts(cases)
+    has_own_steps = all(run.steps == steps_of(run.task) for run in results)
+    return (not has_own_steps or _print_leads(cases)) and holds
+
+
+def _print_leads(cases: Cases) -> bool:
+    holds = True
+    for case, min_lead in MIN_LEADS.items():
+        if not {DEFAULT, FEDAVG} <= cases.get(case, {}).keys():
+            continue
+        default, fedavg = (fmean(cases[case][method]) for method in (DEFAULT, FEDAVG))
+        lead = 100 * (1 - default / fedavg) if scores_error(case[0]) else default - fedavg
+        verdict = "ok" if lead >= min_lead else "MISSED"
+        print(f"{verdict:7}{', '.join(case)}: {lead:.1f} ahead of FedAvg, at least {min_lead:g}")
+        holds &= lead >= min_lead
+    return holds
 
 
 def _print_verdicts(cases: Cases) -> bool:

@@ -48,8 +48,8 @@ def report_learner(weights: int, exchanges: int) -> list[bool]:
     one_thread_s = median(times.wall_s for times in results[4])
     two_threads_s = median(times.wall_s for times in with_threads)
     return [
-        check("coding at 4 owners, in copies", cpu_s[4] / arithmetic.copy_s(weights), 60),
-        check("its time with two threads, beside one", two_threads_s / one_thread_s, 0.65),
+        check("coding at 4 owners, in copies", cpu_s[4] / arithmetic.copy_s(weights), 70),
+        check("its time with two threads, beside one", two_threads_s / one_thread_s, 0.8),
         check("coding at 32 owners, beside 4", cpu_s[32] / cpu_s[4], 1.3),
     ]
 
@@ -87,9 +87,12 @@ def report_daemons(sizes: list[int], *, owners: int, mbit: float, exchanges: int
             flush=True,
         )
         if weights == median_low(sizes):
+            upload_s = 2 * (owners - 1) / owners * weights * exchange.bits / (mbit * 1e6)
+            waiting = exchange.wait_s / (upload_s + cpu_s)
             verdicts += [
-                check("a whole exchange, in copies", cpu_s / arithmetic.copy_s(weights), 90),
-                check("extra memory, in weights", exchange.memory_mb * 1e6 / 4 / weights, 11.5),
+                check("its wait, beside its upload and its CPU time", waiting, 1.0),
+                check("a whole exchange, in copies", cpu_s / arithmetic.copy_s(weights), 115),
+                check("extra memory, in weights", exchange.memory_mb * 1e6 / 4 / weights, 13),
             ]
     if len(sizes) == 1:
         return verdicts

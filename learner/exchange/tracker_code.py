@@ -42,12 +42,13 @@ def compress(
     read: Read, read_last: Callable[[Block], Halves], bits: float, *, code: LevelCode
 ) -> Tracker:
     """Compress a tracker to about `bits` bits a value. `read_last` reads the last mean tracker."""
-    factors = numpy.zeros(len(code.blocks.starts), numpy.float32)
+    factors = numpy.full(len(code.blocks.starts), numpy.nan, numpy.float32)
 
     def rest(block: Block) -> Floats:
         tracker = read(block)
         last = read_last(block)
-        factors[block.index] = _best_factor(tracker, last)
+        if numpy.isnan(factors[block.index]):  # `quantize` reads each block twice
+            factors[block.index] = _best_factor(tracker, last)
         return kernels.reference_of(tracker, last, -factors[block.index].item())
 
     return Tracker(factors, code.quantize(rest, bits))

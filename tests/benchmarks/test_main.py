@@ -1,9 +1,11 @@
 """`python -m benchmarks` runs the guards, and the commands of the pages of measurements."""
 
+import gzip
+
 import pytest
 
 from benchmarks import __main__ as runner
-from benchmarks.__main__ import GUARDS, commands, has_passed, main, measure
+from benchmarks.__main__ import GUARDS, commands, has_passed, main, measure, provide_data
 from tests.benchmarks.test_smallest_forms import benchmarks
 
 
@@ -22,6 +24,18 @@ def test_a_command_leaves_its_output_and_exit_code_and_a_failure_is_shown(tmp_pa
     assert f"{tmp_path / 'mnist'}\nexit code {code}" in file.read_text()
     assert has_passed(file) == (code == 0)
     assert (str(tmp_path / "mnist") in capsys.readouterr().out) == (code != 0)
+
+
+def test_the_benchmarks_get_mnist_unpacked_and_the_other_data_as_they_are(tmp_path):
+    source, folder = tmp_path / "source", tmp_path / "folder"
+    (source / "MNIST/raw").mkdir(parents=True)
+    (source / "MNIST/raw/images.gz").write_bytes(gzip.compress(b"images"))
+    (source / "MNIST/raw/labels").write_bytes(b"labels")
+    (source / "table.csv").write_bytes(b"rows")
+    folder.mkdir()
+    provide_data(source, folder)
+    files = "MNIST/raw/images", "MNIST/raw/labels", "table.csv"
+    assert [(folder / file).read_bytes() for file in files] == [b"images", b"labels", b"rows"]
 
 
 def test_each_guard_is_a_benchmark():

@@ -7,6 +7,7 @@ import pytest
 from benchmarks.quality.__main__ import main
 from benchmarks.quality.report import print_report
 from benchmarks.quality.runs import Run, record
+from benchmarks.quality.tasks import steps_of
 from benchmarks.quality.worker import simulate
 
 
@@ -40,6 +41,21 @@ def test_the_default_may_be_behind_in_four_cases(error, holds):
     for task in "cnn", "words", "dropout", "adagrad":
         results |= results_of(task, fedavg=[90], default=[87])
     assert print_report(results) == holds
+
+
+@pytest.mark.parametrize(
+    ("task", "fedavg", "default", "holds"),
+    [
+        ("disjoint", 78, 88, True),
+        ("disjoint", 78, 82, False),
+        ("heads", 0.6, 0.48, True),
+        ("heads", 0.6, 0.58, False),
+    ],
+)
+def test_the_default_must_keep_its_lead(task, fedavg, default, holds):
+    scores = {"fedavg": fedavg, "default": default}
+    runs = [Run(task, "falling", "whole", method, 1, steps_of(task)) for method in scores]
+    assert print_report({run: scores[run.method] for run in runs}) == holds
 
 
 def test_the_default_must_keep_the_mean_accuracy_of_the_release():
