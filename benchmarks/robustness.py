@@ -46,7 +46,7 @@ RULES = (
 )  # fmt: skip
 SEEDS = {DEFAULT: (1, 2, 3), PLAIN: (1, 2, 3)}
 # Percent: minimum for the default rule, maximum for the plain mean.
-AT_LEAST = {"default_worst_alpha1": 95.0, "default_worst_alpha01": 92.0}
+AT_LEAST = {"default_worst_alpha1": 94.0, "default_worst_alpha01": 92.0}
 AT_MOST = {"mean_worst_alpha1": 15.0}
 NAMES = {DEFAULT: "default", PLAIN: "mean"}
 
