@@ -319,9 +319,9 @@ async def test_owners_who_become_partners_during_a_turn_get_each_others_notes(pe
 
 
 @pytest.mark.gate
-@pytest.mark.parametrize("later_s", [0.0, 0.5])
+@pytest.mark.parametrize(("names", "later_s"), [("ab", 0.0), ("ab", 0.5), ("abc", 0.5)])
 async def test_a_founder_sends_a_whole_model_to_a_partner_that_waits_for_one(
-    peers, monkeypatch, later_s
+    peers, monkeypatch, names, later_s
 ):
     """As after a restart, when that partner has decided without this owner's note."""
     await_conditions = Planner._await_conditions
@@ -336,7 +336,7 @@ async def test_a_founder_sends_a_whole_model_to_a_partner_that_waits_for_one(
         return notes
 
     monkeypatch.setattr(Planner, "_await_conditions", decide_alone_once)
-    network = Network(lines_of("ab"), rounds=20, plan={"bits": 4.0, "rounds": 1})
+    network = Network(lines_of(names), rounds=20, plan={"bits": 4.0, "rounds": 1})
     async with peers() as start:
         await begin(start, network.owners)
         await end(network.owners)

@@ -341,11 +341,10 @@ class Planner:
         me = self._local.overlay.my_id
         if self._can_join and self._sees_history and await self._load_kernels():
             return await self._contribute(done)
-        completed = self._local.progress.position.round
-        if self._can_join and not decision.sits_out and completed != self._founded_after:
+        if not decision.sits_out and self._may_found(states):
             head = first_head(self._terms, _by_short_id(states), me=short(me), turn=self.turn)
             if head is not None and await self._load_kernels():
-                self._founded_after = completed
+                self._founded_after = self._local.progress.position.round
                 return await self._contribute(done, head)
         if decision.needs_kernels(is_with_all=self._is_with_all) and not await self._load_kernels():
             decision = decision.as_plain_gossip()  # this peer sends a whole message
@@ -357,6 +356,14 @@ class Planner:
         self._encode_s = encoded.seconds
         self._reference_digest = None  # the mixing will change the model
         return message
+
+    def _may_found(self, members: Collection[str]) -> bool:
+        """Whether this turn may found a history. A member that has decided without this peer's
+        conditions may have announced a whole model, and then waits for one."""
+        local = self._local
+        has_failed = self._founded_after == local.progress.position.round
+        is_announced = any(local.view.announced(member, self.exchange_round) for member in members)
+        return self._can_join and not has_failed and not is_announced
 
     async def _contribute(self, done: LocalDone, head: Head | None = None) -> Buffer:
         """Begin a sliced exchange, with the first `head` of a new history if that is given."""
