@@ -32,7 +32,7 @@ ROOT = Path(__file__).parents[1]
 PROGRAMS = {"python": [sys.executable], "gossipd": [sys.executable, "-m", "cli.gossipd"]}
 SHOWN_LINES = 12  # of a failed command's output
 ON_LINES = "real_lines --data DIR --tasks words --ways gossipd fedavg --no-loopback"
-# What follows `python -m benchmarks.`. Each benchmark's --help has its bounds.
+# What follows `python -m benchmarks.`. Each benchmark's code has its bounds.
 GUARDS = {
     "non-iid": "quality --data DIR --tasks adam-one-class disjoint short-sgd iid-sgd heads"
     " --rates falling --methods fedavg default --seeds 1 --processes 2",
@@ -45,7 +45,7 @@ GUARDS = {
     "healing": "healing --worlds 200 --members 40",
     "secure-sums": "secure_sums heart bytes --data DIR --seeds 3",
     "privacy": "privacy mlp images --data-dir DIR --seeds 1",
-    "byzantine": "robustness --rules nna",
+    "byzantine": "robustness --rules nna mean",
     "tables": "real_tables --data DIR heart breast-cancer-survival",
     "statistics": "statistics --data DIR --only heart cancer",
 }

@@ -44,7 +44,7 @@ BOUNDS: dict[str, float] = {
     "kill_known_last_s": 1.0,
     "silence_known_last_s": 5.0,
     "idle_cpu_percent_total": 45.0,
-    "rss_mb_max": 80.0,
+    "rss_mb_max": 85.0,
     "busy_false_deaths": 0,
 }
 

@@ -9,8 +9,8 @@ all honest models of the round. The result is the mean accuracy of the honest pe
 held-out data: over three seeds for nna (the default) and the plain mean, with one seed for the
 others.
 
-`worst` is the minimum over the attacks in WORST; the table has more attacks. The same seed gives
-the same numbers. Exit code 0 if every result is within its bound.
+`worst` is the minimum over the attacks in WORST; `lowest` is that over all attacks. The same seed
+gives the same numbers. Exit code 0 if every result is within its bound.
 """
 
 from __future__ import annotations
@@ -46,7 +46,12 @@ RULES = (
 )  # fmt: skip
 SEEDS = {DEFAULT: (1, 2, 3), PLAIN: (1, 2, 3)}
 # Percent: minimum for the default rule, maximum for the plain mean.
-AT_LEAST = {"default_worst_alpha1": 94.0, "default_worst_alpha01": 92.0}
+AT_LEAST = {
+    "default_worst_alpha1": 94.0,
+    "default_worst_alpha01": 92.0,
+    "default_lowest_alpha1": 84.0,
+    "default_lowest_alpha01": 90.0,
+}
 AT_MOST = {"mean_worst_alpha1": 15.0}
 NAMES = {DEFAULT: "default", PLAIN: "mean"}
 
@@ -69,6 +74,9 @@ def main(arguments: list[str] | None = None) -> int:
         for rule in rows
         if rule in NAMES
     }
+    for split, rows in found.items():
+        if DEFAULT in rows:
+            report[f"default_lowest_{split}"] = min(rows[DEFAULT].values())
     missed = sorted(
         name
         for name, value in report.items()

@@ -126,14 +126,14 @@ def machine() -> dict[str, Any]:
 
 
 @contextmanager
-def busy_cores(limit_s: float, count: int | None = None) -> Iterator[list[int]]:
+def busy_cores(limit_s: float) -> Iterator[list[int]]:
     """Keep every core busy until the `with` block ends, at most for `limit_s`.
 
-    Yields the ids of the processes: one for each core, or `count`.
+    Yields the ids of the processes, one for each core.
     """
     loops: list[subprocess.Popen[bytes]] = []
     try:
-        for _ in range(cores() if count is None else count):
+        for _ in range(cores()):
             command = [sys.executable, "-c", BUSY.format(limit_s=limit_s)]
             # Linux may share the CPU between sessions first, so that all would count as one.
             loops.append(subprocess.Popen(command, start_new_session=True))

@@ -18,6 +18,7 @@ COLLAPSE = 0.5  # a run with less than this share of FedAvg's lowest accuracy ha
 # `adam-one-class` and `heads` lose theirs without the correction, and `short-sgd` without momentum.
 MIN_LEADS = {
     ("adam-one-class", "falling", "whole"): 40.0,
+    ("adam-one-class", "falling", "planned"): 6.0,
     ("disjoint", "falling", "whole"): 6.0,
     ("disjoint", "falling", "planned"): 6.0,
     ("short-sgd", "falling", "whole"): 10.0,

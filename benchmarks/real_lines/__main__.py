@@ -24,8 +24,8 @@ is 0.6 % of a line, and 3 % of a slow one. The table has this figure for each ru
     one-slow    four, one line five times slower     4 points behind loopback
     all-slow    four, all lines five times slower    4 points behind loopback
 
-In no case may a daemon suspect a member. Each case must also be ahead of `fedavg`: FedAvg with
-computed times, which gets the time of gossipd's run, once for each round length.
+In no case may a daemon suspect a member. Each case but `drops` must also be ahead of `fedavg`:
+FedAvg with computed times, which gets the time of gossipd's run, once for each round length.
 
 Time counts from the first step of any owner to the final model. The scripts measure it themselves,
 and gossipd's work in the optimizer's hooks is not part of a step. Shares and scores are those of

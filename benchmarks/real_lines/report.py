@@ -158,7 +158,10 @@ def _comparisons(run: Run, results: Results) -> list[Check]:
         gap = behind_at_end(run.task, figures, four)
         text = f"{gap:.2f} {unit} behind `four` in equal time, at most {case.max_behind_four:g}"
         checks.append(Check(run, text, gap <= case.max_behind_four))
-    if fedavg := runs_beside(run, results, way=FEDAVG):
+    fedavg = runs_beside(run, results, way=FEDAVG)
+    if not fedavg and any(other.way == FEDAVG and other.of_gossipd == run for other in results):
+        checks.append(Check(run, "FedAvg has diverged, so nothing is compared", holds=False))
+    if fedavg and not case.drops:  # FedAvg's links do not drop
         gaps = {other: behind(run.task, figures.score, fedavg[other].score) for other in fedavg}
         best = max(gaps, key=gaps.__getitem__)
         text = f"{-gaps[best]:.2f} {unit} ahead of FedAvg with {best.round_steps} steps a round"

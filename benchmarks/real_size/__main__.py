@@ -11,8 +11,8 @@ daemons  two owners, or --owners, with real daemons, the automatic plan and step
          first exchanges of a run of 10,000 steps. Sleep stands in for the GPU. Needs root, `ip`
          and `tc`
 
-The first two parts, and the bounds on CPU time and memory, have the middle size. Exit code 1 if a
-bound is missed.
+The first two parts, and the bounds on CPU time, waiting and memory, have the middle size. Exit code
+1 if a bound is missed.
 """
 
 from __future__ import annotations

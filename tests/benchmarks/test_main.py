@@ -1,11 +1,14 @@
 """`python -m benchmarks` runs the guards, and the commands of the pages of measurements."""
 
 import gzip
+from itertools import product
 
 import pytest
 
 from benchmarks import __main__ as runner
 from benchmarks.__main__ import GUARDS, commands, has_passed, main, measure, provide_data
+from benchmarks.quality import __main__ as quality
+from benchmarks.quality.report import MIN_LEADS
 from tests.benchmarks.test_smallest_forms import benchmarks
 
 
@@ -40,6 +43,11 @@ def test_the_benchmarks_get_mnist_unpacked_and_the_other_data_as_they_are(tmp_pa
 
 def test_each_guard_is_a_benchmark():
     assert {command.split()[0] for command in GUARDS.values()} <= benchmarks().keys()
+
+
+def test_the_guard_of_accuracy_runs_each_case_that_must_lead():
+    given = quality.parse(GUARDS["non-iid"].split()[1:])
+    assert MIN_LEADS.keys() <= set(product(given.tasks, given.rates, given.exchanges))
 
 
 def test_a_second_call_repeats_the_guards_and_what_has_failed(tmp_path, monkeypatch, capsys):
