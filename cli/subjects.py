@@ -70,9 +70,9 @@ GOSSIPCTL = (
     Subject(
         "cli.control.training", ("block", "unblock", "allow", "disallow"), "privacy and access"
     ),
-    Subject("cli.control.waiting", ("wait",), "scripts"),
-    Subject("cli.control.history", ("events",), "scripts"),
-    Subject("cli.control.scripting", ("rpc", "raw", "completion"), "scripts"),
+    Subject("cli.control.waiting", ("wait",), "automation"),
+    Subject("cli.control.history", ("events",), "automation"),
+    Subject("cli.control.scripting", ("rpc", "raw", "completion"), "automation"),
     Subject(f"{STUDY}.home", ("studies",), STUDIES),
     Subject(f"{STUDY}.reach", ("reach",), STUDIES),
     Subject("cli.control.jobs", ("data",), STUDIES),

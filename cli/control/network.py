@@ -63,7 +63,7 @@ def add_commands(commands: Commands) -> None:
     for name, help, method, view in (
         ("rotate", "replace this peer's key; it gets a new id", "network.rotate", rotated),
         ("leave", "leave the network and stop the daemon; approvals stay", "overlay.leave", left),
-        ("stop", "the same as leave", "node.stop", plain),
+        ("stop", "stop the daemon, as `leave` does", "node.stop", plain),
     ):
         commands.add(name, help, shows(method, view), f"gossipctl {name}")
 

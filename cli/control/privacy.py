@@ -49,6 +49,7 @@ UNCOUNTED = {
     "import": "what an imported model had learnt before",
 }
 # Explains the kind "model" in the column WHAT of `gossipctl privacy sent`.
+MAX_SENT = 10_000  # the most entries that the daemon returns
 WHAT = (
     "A model is the weights at the moment of a member's request: they may have the steps of a round"
     "\nthat is not mixed yet. gossipd manual privacy explains the other kinds."
@@ -284,7 +285,7 @@ def _spent(epsilon: float | None) -> str:
 
 @also_without_daemon
 def _sent(target: Target, arguments: Arguments) -> None:
-    params = {"days": arguments.days, "limit": 10_000}
+    params = {"days": arguments.days, "limit": MAX_SENT}
     # A study's results are also read long after its end, so an empty list mentions --days.
     period = f" in the last {arguments.days:g} days; --days looks further back"
     present(
@@ -315,6 +316,11 @@ def sent(answer: SentList) -> str:
     text = table(("HOUR", "TO", "JOB", "WHAT", "ROUNDS", "MESSAGES", "SIZE"), rows)
     kinds = {row["what"] for row in answer["sent"]}
     notes = []
+    if len(rows) >= MAX_SENT:
+        notes.append(
+            f"This list has only the newest {MAX_SENT:,} entries. The table `sent` of state.db, in"
+            " the data directory, has all."
+        )
     if "model" in kinds:
         notes.append(WHAT)
     if kinds & {"share", "joint"}:

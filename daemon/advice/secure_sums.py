@@ -23,7 +23,7 @@ from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from overlay.identity.ids import short
 
-# A sum of fewer members than this reveals much of each update (docs/measurements/protection.md).
+# A sum of fewer members than this reveals much of each update.
 HIDE_WELL = 5
 OPEN = "open"  # the origin of an approval that is not closed yet
 APPROVE = Remedy(

@@ -2,8 +2,7 @@
 
 Any model can separate such rows, and its logits then grow without end. So the model is linear, and
 has a strong L2 penalty. A step changes a row's output in proportion to the number of measurements,
-so the learning rate falls with it. The constants are round numbers from a coarse grid
-(docs/measurements/built-in-jobs.md).
+so the learning rate falls with it. The constants are round numbers from a coarse grid.
 
 Predicted numbers keep the usual draft, which is as good as ridge regression on wide tables.
 """

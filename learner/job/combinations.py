@@ -348,8 +348,7 @@ def _lost_accuracy(job: Job) -> str:
         return ""
     return (
         f"{compression} with the rule {job.robust.rule} loses 7 to 14 points of accuracy if the"
-        ' owners\' data are very different; gossip.wire = "int8" costs nothing (gossipd manual'
-        " measurements/speed)"
+        ' owners\' data are very different; gossip.wire = "int8" costs nothing'
     )
 
 

@@ -2,7 +2,7 @@
 
 All peers take the same number of steps with the same batch size, so that none drifts further
 towards its own data than another. The constants were measured on tables of 150 to 75,000 rows
-(docs/measurements/speed.md).
+(docs/measurements/built-in-jobs.md).
 """
 
 from __future__ import annotations

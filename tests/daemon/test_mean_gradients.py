@@ -65,3 +65,10 @@ def test_the_approval_says_who_gets_gradients_and_times():
         assert "the times of your steps" in text
     tracking = shown(job_from_table({"algorithm": "gt"}, source="test"))
     assert "the model and gradients" in str(terms(tracking, 2))
+
+
+@pytest.mark.parametrize("count", [2, 3])
+def test_a_list_of_what_was_sent_says_when_it_is_cut(monkeypatch, count):
+    monkeypatch.setattr("cli.control.privacy.MAX_SENT", 3)
+    row = {"hour": 1, "name": "bob", "run": "", "what": "probe", "messages": 1, "bytes": 9}
+    assert ("only the newest 3 entries" in sent({"sent": [row] * count})) == (count == 3)

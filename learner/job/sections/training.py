@@ -153,7 +153,8 @@ class Training:
     patience: int = setting(
         0,
         "training ends early when no peer's model has got better by best_by for so many rounds,"
-        " on half of its held-out samples; 0 is off",
+        " on half of its held-out samples; with a script's `best`, the owners' mean decides;"
+        " 0 is off",
         minimum=0,
         maximum=100_000_000,
         since=16,
