@@ -136,6 +136,31 @@ async def test_only_a_new_or_long_absent_owner_downloads(peers, event, lasts_s, 
         assert float(owners[0].peer.model()[0]) == pytest.approx(60 * STEPS, rel=0.04)
 
 
+@pytest.mark.gate
+async def test_a_restarted_owner_does_not_count_as_ready_before_its_script_has_loaded(peers):
+    plan = {"bits": 4.0, "rounds": 1}
+    network = Network(lines_of("ab"), rounds=20, plan=plan, training={"checkpoint_every": 1})
+    first, last = network.owners
+    start_script = last._start_script
+    calls = []
+
+    async def load_slowly(between):
+        calls.append(between)
+        if len(calls) > 1:  # the first call comes with Configure
+            await between(Working(0, 0, 0, "no training script is attached to this peer"))
+            await trio.sleep(15)
+            await start_script(between)
+
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 12)
+        last._start_script = load_slowly
+        await befall(start, network.owners, "restart", 10.0)
+        await end(network.owners)
+        states = [event["state"] for event in last.peer.saw("train.state")]
+        assert states[:2] == ["starting", "no script"]
+
+
 async def test_a_restarted_owner_fetches_the_model_only_when_its_script_has_loaded(peers):
     network = Network(lines_of("abc"), rounds=60, training={"min_peers": 2})
     first, _, last = network.owners

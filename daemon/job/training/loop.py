@@ -278,23 +278,25 @@ class Loop:
         own_state = self._local.train_state()
         async with self._layout_errors():
             await self._bootstrapper.wait_for_neighbours(own_state)
-        await self._await_script_if_behind(own_state)
+        await self._await_script_to_resume(own_state)
         await self._catch_up.start(own_state)
         if self._configured.continues:
             # From now on, this run does not need the earlier run's checkpoint.
             await self._checkpoints.save()
 
-    async def _await_script_if_behind(self, own_state: TrainState) -> None:
-        """If this peer has restarted and others train on, wait for its script before catching up.
+    async def _await_script_to_resume(self, own_state: TrainState) -> None:
+        """If this peer has restarted within a run that goes on, wait for its script first.
 
         A model that is fetched now would be outdated when the script attaches. And the others would
-        wait for this peer in their rounds before it can train.
+        count on this peer, and begin a turn with it, before it can train.
         """
         local = self._local
         if not self._job.trains_script or not own_state.round:
             return
         states = map(local.view.state, self._bootstrapper.peers_to_follow(own_state, lead=1))
-        if any(state is not None and state.life.is_active for state in states):
+        do_others_go_on = any(state is not None and state.life.is_active for state in states)
+        is_over = self._ending.is_due() or local.view.finished(own_state, local.overlay.links)
+        if do_others_go_on or not (is_over or local.pause):
             # The empty word tells the script nothing, and only asks for its state.
             script, _ = await self._learner.call(TellScript(""), ScriptTold)
             if not script.is_attached and not script.has_ended:
