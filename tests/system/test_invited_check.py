@@ -69,7 +69,9 @@ def test_a_partner_checks_its_table_and_then_joins_with_the_same_ticket(
     wrong, right = check("--join", ticket), check("--join", "-", "--config", home / "own.toml")
     assert (wrong.returncode, "age" in wrong.stdout) == (1, True), wrong
     assert (right.returncode, "fits the job: 40 samples" in right.stdout) == (0, True), right
-    assert sorted(path.name for path in home.iterdir()) == ["own.toml", "ward.csv"]
+    # Only the fingerprint of the code that was shown is kept, for a later confirmation.
+    files = [path for path in home.rglob("*") if path.is_file() and path.parent.name != "shown"]
+    assert sorted(path.name for path in files) == ["own.toml", "ward.csv"]
     assert not ran.exists()
 
     (unused,) = founder.call("network.tickets")

@@ -25,6 +25,11 @@ def test_a_member_that_returns_to_a_head_does_not_encode_for_it_again():
     check(3, [1334])
 
 
+@pytest.mark.quick
+def test_a_new_history_ends_beside_an_owner_that_is_far_ahead_without_one():
+    check(4, [536206283145])
+
+
 @pytest.mark.gate
 @pytest.mark.parametrize(("owners", "count"), [(2, 100), (3, 100), (4, 60), (9, 12), (32, 1)])
 def test_fixed_histories_heal(owners, count):

@@ -104,19 +104,22 @@ class Owner:
 
         self.world.after(delay_s, act)
 
-    def observe(self):
-        self.is_stale = False
-        head = self.machine.exchange and self.machine.exchange.head
-        # As a daemon does, leave out those that have gone on without a history.
-        working = {
+    def gone_on(self):
+        """Those that are past this owner's head without a history. As a daemon does, it does not
+        wait for them, and ends its history to follow them."""
+        exchange = self.machine.exchange
+        return {
             name
             for name in self.working
-            if not head
-            or self.statuses[name].is_open
-            or self.statuses[name].is_downloading
-            or self.world.round_of(name) <= head.round
+            if exchange
+            and not (self.statuses[name].is_open or self.statuses[name].is_downloading)
+            and self.world.round_of(name) > exchange.head.round
         }
-        self.handle(events.Observed(dict(self.statuses), frozenset(working), False, PATIENCE_S))
+
+    def observe(self):
+        self.is_stale = False
+        working = frozenset(self.working - self.gone_on())
+        self.handle(events.Observed(dict(self.statuses), working, False, PATIENCE_S))
 
     def hear(self, name, status, is_working):
         if status is None:
@@ -167,7 +170,8 @@ class Owner:
         self.remainder = [(*turns, turn) for turns in self.remainder]
         world.unsettled[turn] = self
         round = self.model.round + 1
-        trained = events.Trained(Report(), True, round, state=self.model.digest)
+        report = Report(wants_whole=bool(self.gone_on()))
+        trained = events.Trained(report, True, round, state=self.model.digest)
         if not isinstance(self.machine.phase, Outside):
             return self.handle(trained)
         if self.machine.neighbours.to_join(after_round=self.model.round):
