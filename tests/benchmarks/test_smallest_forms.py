@@ -72,7 +72,7 @@ FORMS = [
         "ring_gt_nsgdm # worst peer #…h20_noloco # worst peer #",
     ),
     Form("compression --model mlp --seeds 1 --rounds 2", "topk 1 % # #× # s # s # ± # %"),
-    Form("average --only large --parameters 1e4 --peers 2 --turns 1", "average # #…beside gloo #"),
+    Form("average --only large --parameters 1e4 --peers 2 --turns 1", "average # #…beside gloo: #"),
     Form(
         "detection --peers 2 --kills 1 --profile local --idle-s 0.1 --busy-s 0.1 --no-pauses",
         "kill_known_last_s #…silence_known_last_s #…busy_false_deaths #",
