@@ -2,8 +2,7 @@
 
     python -m benchmarks.detection [--peers 30] [--kills 5] [--profile lan] [--json]
 
-Uses real `gossipd start --no-learner` daemons on loopback. If the program `serf` is on PATH, its
-agents go through the same steps for comparison (`"serf": null` otherwise). Times in seconds:
+Uses real `gossipd start --no-learner` daemons on loopback. Times in seconds:
 
 - `converged_s`: until every daemon sees all others alive and has all required links, after the last
   daemon was ready (`converged_from_launch_s`: after it was launched);
@@ -26,14 +25,12 @@ import json
 import random
 import sys
 import tempfile
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from benchmarks.helpers.daemons import daemons
 from benchmarks.helpers.failure_trials import Plan, run_course
 from benchmarks.helpers.processes import machine
-from benchmarks.helpers.serf import SerfFailed, find_serf, serf_agents, serf_version
 from cli.local.daemons import PeerFailed, interrupt_on_sigterm
 from cli.tables import number, table
 from gossipd.client import ControlError
@@ -58,7 +55,7 @@ def main(argv: list[str] | None = None) -> int:
     interrupt_on_sigterm()
     try:
         result = measure(arguments)
-    except (TimeoutError, PeerFailed, ControlError, SerfFailed) as error:
+    except (TimeoutError, PeerFailed, ControlError) as error:
         print(f"detection: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
@@ -77,10 +74,9 @@ def measure(arguments: argparse.Namespace) -> dict[str, Any]:
     if arguments.no_pauses:
         plan = plan.without_pauses()
     facts = machine()
-    figures = _measure_gossipd(names, plan, arguments.profile)
+    figures = _run_daemons(names, plan, arguments.profile)
     return {
         **figures,
-        "serf": _measure_serf(names, plan, arguments.profile),
         "peers": arguments.peers,
         "profile": arguments.profile,
         "seed": arguments.seed,
@@ -103,14 +99,12 @@ def failed(figures: dict[str, Any]) -> list[str]:
 
 
 def report(result: dict[str, Any]) -> str:
-    """The results as a table, with those of Serf and the bounds."""
-    serf = result["serf"] or {}
+    """The results as a table, with the bounds."""
     figures = [name for name, value in result.items() if type(value) in (int, float)]
     rows = [
         (
             name,
             number(result[name], 3),
-            number(serf.get(name), 3),
             number(BOUNDS.get(name), 3),
             "FAILED" if name in result["failed"] else "",
         )
@@ -122,33 +116,23 @@ def report(result: dict[str, Any]) -> str:
     return "\n".join(
         [
             f"{result['peers']} peers, profile {result['profile']}, seed {result['seed']}; {facts}",
-            table(("FIGURE", "GOSSIPD", "SERF", "AT MOST", ""), rows),
+            table(("FIGURE", "MEASURED", "AT MOST", ""), rows),
             f"last survivor knew, kill by kill (s): {kills}",
-            serf.get("version", "serf is not installed"),
         ]
     )
 
 
-def _measure_gossipd(names: list[str], plan: Plan, profile: str) -> dict[str, Any]:
+def _run_daemons(names: list[str], plan: Plan, profile: str) -> dict[str, Any]:
     with (
         tempfile.TemporaryDirectory(prefix="gossipd-detection-") as folder,
         # The first killed daemon restarts before memory is measured.
         daemons(names, Path(folder), profile=profile) as group,
     ):
-        return run_course(group, plan, _sayer("gossipd"))
+        return run_course(group, plan, _say)
 
 
-def _measure_serf(names: list[str], plan: Plan, profile: str) -> dict[str, Any] | None:
-    program = find_serf()
-    if program is None:
-        return None
-    version = serf_version(program)
-    with serf_agents(program, names, profile=profile) as group:
-        return {**run_course(group, plan, _sayer("serf")), "version": version}
-
-
-def _sayer(who: str) -> Callable[[str], None]:
-    return lambda text: print(f"{who}: {text}", file=sys.stderr, flush=True)
+def _say(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
 
 
 def _parser() -> argparse.ArgumentParser:

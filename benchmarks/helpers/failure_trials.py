@@ -1,9 +1,9 @@
-"""The steps of the failure detection benchmark, the same for our daemons and for Serf's agents.
+"""The steps of the failure detection benchmark.
 
 Start all peers, kill some, stop one for a while, leave them idle, and then keep their cores busy.
 
 Rules kept here:
-- times come from the peers' own records or log lines, by the clock of this machine;
+- times come from the peers' own records, by the clock of this machine;
 - peers are not asked during a measurement; their events are collected after a settle time;
 - after each step, all peers run again before the next step starts.
 """

@@ -15,9 +15,9 @@ FIGURES = {
 }  # fmt: skip
 
 
-def result(figures, serf=None):
+def result(figures):
     settings = {"peers": 30, "profile": "lan", "seed": 1, "machine": MACHINE, "bounds": BOUNDS}
-    return {**figures, "serf": serf, **settings, "failed": failed(figures)}
+    return {**figures, **settings, "failed": failed(figures)}
 
 
 def test_figures_at_their_bounds_hold():
@@ -39,16 +39,7 @@ def test_no_peer_is_killed_twice_and_the_seed_decides():
 def test_the_table_shows_bounds_and_what_failed():
     lines = report(result({**FIGURES, "kill_known_last_s": 1.5})).splitlines()
     row = next(line for line in lines if line.startswith("kill_known_last_s"))
-    assert row.split() == ["kill_known_last_s", "1.5", "–", "1", "FAILED"]
-    assert lines[-1] == "serf is not installed"
-
-
-def test_the_table_shows_serf_beside_us():
-    text = report(result(FIGURES, {**FIGURES, "kill_known_last_s": 4.25, "version": "Serf v1"}))
-    row = next(line for line in text.splitlines() if line.startswith("kill_known_last_s"))
-    assert row.split() == ["kill_known_last_s", "0.3", "4.25", "1"]
-    assert "FAILED" not in text
-    assert text.endswith("Serf v1")
+    assert row.split() == ["kill_known_last_s", "1.5", "1", "FAILED"]
 
 
 def test_more_kills_than_peers_are_refused(capsys):
