@@ -14,7 +14,6 @@ import pyarrow
 import pytest
 from pyarrow import parquet
 
-from benchmarks.tables.variants import workbook
 from cli.arguments import MAX_INPUT_BYTES, standard_input
 from daemon.storage import backup
 from gossipd.client import ControlError
@@ -38,6 +37,7 @@ from learner.model import networks as models
 from learner.programs import ask
 from learner.sandbox.confinement import Reach
 from learner.schema import MAX_PROBLEMS, SchemaError
+from tests.table_variants import workbook
 
 ROWS = [["age", "y"], [54, 1], [31, 0]]
 

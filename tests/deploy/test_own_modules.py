@@ -7,13 +7,13 @@ from contextlib import contextmanager
 import pytest
 
 import gossipd
-from benchmarks.tables.variants import workbook
 from cli.local.daemons import is_finished
 from gossipd.launch import module_command
 from tests.deploy.installations import LIMIT_S, Environment, copy_source, run, wheel_of
 from tests.releases.programs import RELEASES, source_of
 from tests.system.page import Page
 from tests.system.waiting import wait_until
+from tests.table_variants import workbook
 
 pytestmark = pytest.mark.cold
 

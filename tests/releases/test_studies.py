@@ -15,12 +15,12 @@ from dataclasses import dataclass, field
 import pytest
 import tomlkit
 
-from benchmarks.tables.variants import Style, ward, written
 from cli.local.daemons import is_finished, local_peer, wait_until
 from gossipd.launch import module_command
 from tests.releases.answers import comparable
 from tests.releases.programs import RELEASES, TODAY, source_of, unexplained
 from tests.system.page import Page
+from tests.table_variants import Style, ward, written
 
 pytestmark = pytest.mark.gate
 

@@ -17,11 +17,11 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.tables.variants import Style, ward, written
 from cli.local.daemons import end_process
 from tests.system.documents import ROOT, steps
 from tests.system.namespaces import open_internet
 from tests.system.waiting import wait_until
+from tests.table_variants import Style, ward, written
 
 PAGE = (ROOT / "docs" / "no-code" / "table-on-several-machines.md").read_text()
 # Other users may not enter the folder in which Python is installed.

@@ -10,13 +10,13 @@ from contextlib import ExitStack
 
 import pytest
 
-from benchmarks.tables.variants import Style, ward, written
 from cli import gossipctl
 from cli.local.daemons import end_process, local_peer
 from gossipd.client import REFUSED, ControlError
 from tests.releases.programs import source_of
 from tests.system.conftest import JOB
 from tests.system.waiting import wait_until
+from tests.table_variants import Style, ward, written
 
 LIMIT_S = 15.0
 ROWS = {"North": 150, "South": 110, "Lake": 90, "East": 70, "West": 130}

@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 import pytest
 from safetensors.numpy import load_file
 
-from benchmarks.tables.variants import workbook
 from tests.system.browser import PHONE, assert_accessible, browser, picture
 from tests.system.owner import LAPTOP, owner
+from tests.table_variants import workbook
 
 SITES = ("Cleveland", "Budapest", "Zürich", "Long Beach")  # the last one never comes
 TITLE = "Coronary disease from the first visit"

@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
-from benchmarks.tables.variants import Style, ward, written
 from gossipd.client import ControlError
 from tests.system.waiting import wait_until
+from tests.table_variants import Style, ward, written
 
 START_S = 60.0
 

@@ -7,12 +7,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from benchmarks.tables.variants import workbook
 from daemon.version import VERSION
 from tests.system.browser import browser
 from tests.system.owner import LAPTOP, Owner, owner
 from tests.system.test_study_in_browser import HEADINGS, patients, table
 from tests.system.waiting import wait_until
+from tests.table_variants import workbook
 from tests.windows.wine import DRIVE, LIMIT_S, ROOT, WINE, needs_wine, run, start
 
 INSTALLER = ROOT / "dist" / f"gossipd-{VERSION}-setup.exe"

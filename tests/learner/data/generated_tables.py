@@ -12,7 +12,7 @@ from datetime import date, timedelta
 import pyarrow
 import pyarrow.parquet
 
-from benchmarks.tables.variants import workbook
+from tests.table_variants import workbook
 
 HEADINGS = (
     "age", "Age", "AGE ", "age (years)", "age (months)", "a_g_e", "Serum\ncreatinine",

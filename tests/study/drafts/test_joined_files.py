@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 from PIL import Image
 
-from benchmarks.tables.variants import workbook
 from gossipd.inputs.preparation import NEWEST, REDUCED
 from gossipd.inputs.proposal import Proposal
 from gossipd_study.drafts.check import check
@@ -19,6 +18,7 @@ from learner.data.tables.files.second_headers import second_headers_in
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
+from tests.table_variants import workbook
 
 NAMES = ["age", "creatinine", "sex", "outcome"]
 SWAPPED = ["creatinine", "age", "sex", "outcome"]

@@ -8,7 +8,6 @@ from PIL import Image
 from pyarrow import parquet
 
 import gossipd
-from benchmarks.tables.variants import workbook
 from gossipd_study.commands.answer_file import unnamed_file, write_csv
 from gossipd_study.commands.prediction_text import answers as shown_answers
 from gossipd_study.results import right_answers
@@ -19,6 +18,7 @@ from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Configure, Export
 from learner.session import Session
+from tests.table_variants import workbook
 
 COLUMNS = {
     "age": {"kind": "number", "typical": 60, "spread": 20, "unit": "years"},

@@ -16,7 +16,6 @@ import pyarrow
 import pytest
 from pyarrow import parquet
 
-from benchmarks.tables.variants import workbook
 from gossipd.inputs import limits
 from gossipd_study.questions import CheckData
 from learner.data.held_out import digests
@@ -28,6 +27,7 @@ from learner.errors import LearnerError
 from learner.job.data_sources import path_of, source_of
 from learner.programs import ask
 from learner.sandbox.confinement import Reach
+from tests.table_variants import workbook
 
 PLAIN = b"age,sex\n54,f\n31,m\n"
 RIGHT = {"age": ["54", "31"], "sex": ["f", "m"]}

@@ -2,9 +2,9 @@
 
 import pytest
 
-from benchmarks.tables.variants import workbook
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
+from tests.table_variants import workbook
 
 NAMES = ["id", "sex", "age", "weight", "died"]
 ROWS = [[f"S{n}", "mf"[n % 2], 30 + n, 60.5 + n, n % 2] for n in range(30)]

@@ -6,10 +6,10 @@ import sys
 import pyarrow
 import pytest
 
-from benchmarks.tables.variants import workbook
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
 from learner.job.columns import OwnTable
+from tests.table_variants import workbook
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""An invented table, and ways in which people and spreadsheets save it. Tests use them."""
+"""An invented table, and ways in which people and spreadsheets save it."""
 
 from __future__ import annotations
 

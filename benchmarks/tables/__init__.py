@@ -1,1 +1,0 @@
-"""Invented tables, in the forms in which people save them."""
