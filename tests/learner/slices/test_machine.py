@@ -526,6 +526,16 @@ def test_a_half_of_a_split_network_keeps_its_share(play):
     assert play.answer(events.Take).own_share == 3 / 6
 
 
+def test_a_member_that_has_trained_more_rounds_than_the_others_keeps_no_more_than_its_model(play):
+    play.tell(c=None)
+    go_on_without_c(play, 3)
+    head = replace(play.foreign(training=10**6), members={"c": play.head.members["b"]}, round=3)
+    play.tell(c=status_at(head))
+    play.train()
+    download(play, head)
+    assert play.answer(events.Take).own_share == 1
+
+
 @pytest.mark.parametrize("trouble", ["invalid", "lost", "downloads"])
 def test_another_donor_is_asked_if_one_gives_nothing(play, trouble):
     head = play.foreign(training=10**6)
@@ -593,6 +603,16 @@ def test_the_first_exchange_waits_for_a_founder_unless_its_download_fails():
     play.tell(c=OUTSIDE)
     play.wait(GRACE_S)
     assert play.reduce() == "ab"
+
+
+def test_a_founder_whose_download_has_failed_is_awaited_again_in_the_next_history():
+    play = Play(is_first=True)
+    play.tell(c=Status(is_downloading=True))
+    play.tell(c=OUTSIDE)
+    assert play.machine.expected == {"b"}
+    play.handle(events.Quit())
+    play.handle(events.Trained(Report(), True, 2, new_head(play.terms, "abc", round=2)))
+    assert play.machine.expected == {"b", "c"}
 
 
 def test_the_first_exchange_does_not_wait_for_a_founder_that_has_misled():
