@@ -1,5 +1,6 @@
 """The plan that follows from an entry, and the results that make an entry."""
 
+import dataclasses
 from collections import Counter
 
 import pytest
@@ -7,7 +8,7 @@ from msgspec.structs import replace
 
 from learner.job.member_state import MemberState
 from learner.job.planning import Owner
-from learner.job.plans import Turn, workload_of
+from learner.job.plans import MAX_OWNERS, Turn, workload_of
 from learner.job.reading import job_from_table
 from learner.slices import codec, commands, events
 from learner.slices.assignment import assign
@@ -17,6 +18,7 @@ from learner.slices.history import (
     ChangeHeader,
     Contributor,
     Entry,
+    Head,
     Report,
     Result,
     ResultHeader,
@@ -100,6 +102,18 @@ def test_slow_badly_linked_failed_and_new_members_reduce_nothing(options, reduce
     head = after(entry_of(head_of("abcd"), **options))
     assert head.reducers == tuple(reducers)
     assert head.slowest == ("d" if "lines" in options else "")
+
+
+def test_founders_that_lack_a_link_reduce_nothing():
+    states = states_of("abcd")
+    for name in "ad":
+        states[name] = dataclasses.replace(states[name], partners=frozenset("bc"))
+    assert first_head(TERMS, states, me="a", turn=Turn()).reducers == ("b", "c")
+
+
+def test_a_head_with_too_many_members_has_no_more_slices_than_others_accept():
+    head = head_of([f"{n:02}" for n in range(MAX_OWNERS + 1)])
+    assert codec.unpack(codec.pack(head, b""), Head)[0] == head
 
 
 def test_slices_follow_the_lines_but_not_their_noise():
