@@ -296,6 +296,13 @@ def test_a_member_says_which_results_it_holds_only_if_another_seeks_them(play):
     assert play.machine.status.held == {2}
 
 
+def test_a_held_result_is_claimed_only_for_the_members_own_head(play):
+    status = status_at(play.head, held=frozenset([2]))
+    assert status.has_result(play.head.digest, 2)
+    assert not status.has_result(play.head.digest, 1)
+    assert not status.has_result("next", 2)
+
+
 def test_a_reducer_that_will_not_reduce_is_no_source(play):
     play.contribute()
     play.deliver_changes()
@@ -468,6 +475,15 @@ def test_entries_are_kept_only_while_a_member_may_lack_them(play):
     assert counts == [*range(2, ENTRIES_FOR_ABSENT + 1), 1, 1]
 
 
+def test_entries_are_kept_for_a_founder_that_has_never_contributed():
+    play = Play(is_first=True)
+    first = play.head
+    play.tell(c=None, b=status_at(first, unreached=frozenset([2])))
+    play.finish_exchange("ab")
+    go_on_without_c(play, 1)
+    assert play.machine.result(first.digest, 0) is not None
+
+
 def test_the_others_go_on_beside_a_download_and_wait_only_if_it_lasts(play):
     play.tell(c=None)
     go_on_without_c(play, ENTRIES_FOR_ABSENT + 1)
@@ -524,6 +540,23 @@ def test_a_half_of_a_split_network_keeps_its_share(play):
     play.train()
     download(play, head)
     assert play.answer(events.Take).own_share == 3 / 6
+
+
+def test_a_turn_that_a_download_has_dropped_adds_nothing_to_the_own_share(play):
+    head = play.foreign(training=10**6)
+    play.tell(b=status_at(head), c=status_at(head))
+    play.train()
+    download(play, head)
+    play.answer(events.Take, events.Taken(is_valid=True))
+    play.tell(b=play.ahead(0))
+    play.deliver_results()
+    play.commit()
+    play.handle(events.Begin())
+    third = replace(head, digest="third", members={"d": head.members["b"]}, training=10**7, round=9)
+    play.tell(d=status_at(third))
+    play.train()
+    download(play, third)
+    assert play.answer(events.Take).own_share == 0
 
 
 def test_a_member_that_has_trained_more_rounds_than_the_others_keeps_no_more_than_its_model(play):
