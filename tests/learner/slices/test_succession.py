@@ -81,6 +81,15 @@ def test_training_counts_each_contribution_to_each_part():
     assert head_of("abcd").training > head.training
 
 
+def test_a_member_with_nothing_to_add_adds_no_training():
+    head = head_of("abc")
+    header = entry_of(head).results[0].header
+    a, b, c = header.contributors
+    result = Result(replace(header, contributors=(a, b, replace(c, weight=0))), b"mean")
+    entry = Entry(head, dict.fromkeys(range(3), result))
+    assert after(entry).training == head.training + 2 * MAX_PARTS
+
+
 def test_32_owners_have_the_plan_of_4_or_a_slightly_longer_one():
     few, many = (after(entry_of(head_of([f"{n:02}" for n in range(count)]))) for count in (4, 32))
     assert (few.bits, few.turn.span, many.bits, many.turn.span) == (3.0, 1, 3.0, 2)
@@ -111,6 +120,13 @@ def test_founders_that_lack_a_link_reduce_nothing():
     assert first_head(TERMS, states, me="a", turn=Turn()).reducers == ("b", "c")
 
 
+@pytest.mark.parametrize("round", [1, 3])
+def test_a_member_at_another_round_is_no_founder(round):
+    states = {name: dataclasses.replace(state, round=2) for name, state in states_of("abc").items()}
+    states["c"] = dataclasses.replace(states["c"], round=round)
+    assert first_head(TERMS, states, me="a", turn=Turn()).members.keys() == {"a", "b"}
+
+
 def test_a_head_with_too_many_members_has_no_more_slices_than_others_accept():
     head = head_of([f"{n:02}" for n in range(MAX_OWNERS + 1)])
     assert codec.unpack(codec.pack(head, b""), Head)[0] == head
@@ -125,6 +141,13 @@ def test_slices_follow_the_lines_but_not_their_noise():
     unequal = assign(reach, {"a": 2.0, "b": 1.0, "c": 1.0}, before=equal)
     assert Counter(unequal) == {"a": 48, "b": 24, "c": 24}
     assert sum(old != new for old, new in zip(equal, unequal, strict=True)) == 16
+
+
+def test_the_slices_of_a_fixed_plan_do_not_follow_the_lines():
+    job = job_from_table({"model": {"name": "script"}, "plan": {"bits": 3.0}}, source="test")
+    head = head_of("abcd")
+    entry = entry_of(head, lines={"d": LINE // 5})
+    assert next_head(dataclasses.replace(TERMS, job=job), entry, state="next").parts == head.parts
 
 
 @pytest.mark.parametrize(
@@ -191,6 +214,12 @@ def test_a_result_names_who_has_contributed_and_keeps_a_missing_members_weight()
     entry = Entry(head, {0: result, 1: entry_of(head).results[1]})
     assert entry.shares() == {"a": 0.625, "b": 0.125, "c": 0.125, "d": 0.125}
     assert [entry.slices_counting(name) for name in "abc"] == [(0, 1), (1,), (1,)]
+
+
+def test_a_larger_slice_counts_more_in_the_shares():
+    head = replace(head_of("ab"), parts=(0, 0, 0, 1))
+    entry = Entry(head, {0: entry_of(head, "ab").results[0], 1: entry_of(head, "bc").results[1]})
+    assert entry.shares() == {"a": 0.375, "b": 0.5, "c": 0.125}
 
 
 @pytest.mark.parametrize("cut", [slice(0, 3), slice(8, None), slice(0, -1)])
