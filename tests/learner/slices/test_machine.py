@@ -5,169 +5,20 @@ import struct
 import pytest
 from msgspec.structs import replace
 
-from learner.job.member_state import MemberState
-from learner.job.plans import Turn
 from learner.slices import codec, commands, events
-from learner.slices.events import CHANGE, RESULT, STATE, Fetch, JointState
-from learner.slices.history import (
-    MAX_ENTRIES,
-    OUTSIDE,
-    Change,
-    ChangeHeader,
-    Contributor,
-    Entry,
-    Report,
-    Result,
-    ResultHeader,
-    Status,
-)
+from learner.slices.events import CHANGE, RESULT, STATE
+from learner.slices.history import OUTSIDE, Change, ChangeHeader, Report, Status
 from learner.slices.kept_entries import ENTRIES_FOR_ABSENT
-from learner.slices.machine import GRACE_S, MAX_RESULTS_AT_ONCE, Machine, Outside
-from learner.slices.neighbours import FIRST_RETRY_S, MAX_EXCHANGES_BEHIND
-from learner.slices.succession import first_head, founded, next_head
-from tests.learner.slices.world import terms_of
-
-PATIENCE_S = 20.0
-
-
-def result_of(names, reach=2):
-    contributors = tuple(Contributor(name, 1, reach, 0) for name in names)
-    return Result(ResultHeader(contributors, Report(), b""), b"mean")
-
-
-def new_head(terms, names, state="first", round=1):
-    states = {
-        name: MemberState(round, 0, "", 0, False, {}, False, partners=frozenset(names) - {name})
-        for name in names
-    }
-    return founded(first_head(terms, states, me=names[0], turn=Turn()), state=state)
-
-
-def status_at(head, **fields):
-    return Status(head.digest, True, head.next_round, head.training, **fields)
-
-
-class Play:
-    """It begins in the turn after a first, healthy exchange."""
-
-    def __init__(self, names="abc", *, is_first=False):
-        self.names = names
-        self.terms = terms_of(len(names))
-        self.machine = Machine("a", self.terms, round=0)
-        self.now = 0.0
-        self.fetches = set()
-        self.work = None
-        self.is_held = False
-        self.idle = set()  # linked, but not working
-        self.statuses = {}
-        head = new_head(self.terms, names)
-        self.tell(**dict.fromkeys(names[1:], status_at(head)))
-        self.handle(events.Trained(Report(), True, 1, head))
-        self.encode()
-        if not is_first:
-            self.finish_exchange()
-
-    @property
-    def head(self):
-        return self.machine.head
-
-    def handle(self, event):
-        for effect in self.machine.handle(event, self.now):
-            if isinstance(effect, Fetch):
-                self.fetches.add(effect)
-            elif isinstance(effect, events.Cancel):
-                self.fetches.remove(effect.fetch)
-            else:
-                assert self.work is None
-                self.work = effect
-
-    def answer(self, kind, event=None):
-        work = self.work
-        assert isinstance(work, kind), work
-        self.work = None
-        if event is not None:
-            self.handle(event)
-        return work
-
-    def tell(self, **statuses):
-        """None ends a link."""
-        statuses = self.statuses | statuses
-        self.statuses = {name: status for name, status in statuses.items() if status is not None}
-        working = frozenset(self.statuses.keys() - self.idle)
-        self.handle(events.Observed(self.statuses, working, self.is_held, PATIENCE_S))
-
-    def wait(self, seconds):
-        self.now += seconds
-        self.tell()
-
-    def wanted(self, kind):
-        return sorted(fetch for fetch in self.fetches if fetch.kind == kind)
-
-    def sources(self):
-        return {fetch.slice: fetch.peer for fetch in self.wanted(RESULT)}
-
-    def deliver(self, fetch, item):
-        self.fetches.remove(fetch)
-        self.handle(events.Arrived(fetch, item))
-
-    def fail(self, peer):
-        for fetch in [fetch for fetch in self.fetches if fetch.peer == peer]:
-            if fetch in self.fetches:
-                self.fetches.remove(fetch)
-                self.handle(events.Failed(fetch))
-
-    def deliver_changes(self, senders=None):
-        for fetch in self.wanted(CHANGE):
-            if senders is None or fetch.peer in senders:
-                self.deliver(fetch, Change(ChangeHeader(Report(), 2), b"change"))
-
-    def deliver_results(self, contributors=None):
-        while fetches := self.wanted(RESULT):
-            self.deliver(fetches[0], result_of(contributors or self.names, len(self.names) - 1))
-
-    def train(self, *, has_steps=True):
-        self.answer(events.Train)
-        self.handle(events.Trained(Report(), has_steps, self.head.next_round))
-
-    def encode(self):
-        self.answer(events.Encode, events.Encoded((b"change",) * len(self.head.reducers)))
-
-    def contribute(self):
-        self.train()
-        self.encode()
-
-    def reduce(self):
-        work = self.answer(events.Reduce)
-        self.handle(events.Reduced(result_of(work.changes, len(self.names) - 1)))
-        return "".join(work.changes)
-
-    def commit(self, **options):
-        work = self.answer(events.Commit)
-        self.handle(events.Applied(f"after {work.entry.head.next_round}", **options))
-        return work.entry
-
-    def finish_exchange(self, names=None):
-        """Complete the exchange with these members, who then have the next head too."""
-        names = names or self.names
-        self.deliver_changes()
-        self.wait(GRACE_S)
-        self.reduce()
-        self.deliver_results(names)
-        self.commit()
-        self.tell(**dict.fromkeys(names[1:], status_at(self.head)))
-        self.handle(events.Begin())
-
-    def ahead(self, *skipped, contributors=None):
-        """The status of a neighbour that has committed the next entry."""
-        slices = set(range(len(self.head.reducers))) - set(skipped)
-        entry = Entry(
-            self.head, {number: result_of(contributors or self.names) for number in slices}
-        )
-        return status_at(next_head(self.terms, entry, state="next"), steps=(entry.step,))
-
-    def foreign(self, training):
-        """A later head of another history."""
-        return replace(self.head, digest="other", parent="unknown", training=training, round=7)
+from learner.slices.machine import GRACE_S, MAX_RESULTS_AT_ONCE, Outside
+from tests.learner.slices.play import (
+    PATIENCE_S,
+    Play,
+    download,
+    go_on_without_c,
+    new_head,
+    result_of,
+    status_at,
+)
 
 
 @pytest.fixture
@@ -195,11 +46,6 @@ def test_a_reducer_waits_for_each_member_in_step_however_long_it_takes(play):
     assert play.work is None
     play.deliver_results()
     assert len(play.commit().results) == 3
-
-
-def test_a_member_at_the_head_before_is_awaited_and_so_is_one_that_is_no_member_yet(play):
-    play.tell(b=Status(play.head.parent, True), d=status_at(play.head))
-    assert play.machine.expected == set("bcd")
 
 
 def test_a_change_is_only_for_its_reducer_and_its_head(play):
@@ -273,87 +119,6 @@ def test_a_slice_is_not_skipped_at_once_when_its_reducer_is_lost_later(play):
     assert play.commit().step.skipped == {2}
 
 
-def test_a_result_is_awaited_while_a_neighbour_reaches_its_reducer_and_then_comes_from_there(play):
-    play.contribute()
-    play.deliver_changes()
-    play.reduce()
-    play.tell(c=None)
-    play.deliver_results()
-    play.wait(1000)
-    assert play.work is None
-    assert play.machine.status.unreached == {2}
-    play.tell(b=status_at(play.head, unreached=frozenset([2]), held=frozenset([2])))
-    play.wait(1000)
-    assert play.sources() == {2: "b"}
-    play.deliver_results()
-    assert not play.commit().step.skipped
-
-
-def test_a_member_says_which_results_it_holds_only_if_another_seeks_them(play):
-    play.deliver_results()
-    assert not play.machine.status.held
-    play.tell(b=status_at(play.head, unreached=frozenset([2])))
-    assert play.machine.status.held == {2}
-
-
-def test_a_held_result_is_claimed_only_for_the_members_own_head(play):
-    status = status_at(play.head, held=frozenset([2]))
-    assert status.has_result(play.head.digest, 2)
-    assert not status.has_result(play.head.digest, 1)
-    assert not status.has_result("next", 2)
-
-
-def test_a_reducer_that_will_not_reduce_is_no_source(play):
-    play.contribute()
-    play.deliver_changes()
-    play.reduce()
-    without_slice = status_at(play.head, unreached=frozenset([2]))
-    play.tell(b=without_slice, c=without_slice)
-    assert play.sources() == {1: "b"}
-    play.deliver_results()
-    play.wait(GRACE_S)
-    assert play.commit().step.skipped == {2}
-
-
-def test_nobody_is_left_out_while_a_pause_holds_the_job(play):
-    play.contribute()
-    play.deliver_changes("b")
-    play.is_held = True
-    play.idle = {"b", "c"}
-    play.tell()
-    play.wait(1000)
-    assert play.work is None
-
-
-def test_one_failed_transfer_excludes_nobody_and_many_stop_nobody(play):
-    play.contribute()
-    play.deliver_changes("b")
-    play.fail("c")
-    assert not play.wanted(CHANGE)
-    play.wait(FIRST_RETRY_S)
-    assert play.wanted(CHANGE)
-    for _ in range(40):
-        play.fail("c")
-        play.wait(0.25)
-    assert play.reduce() == "ab"
-
-
-@pytest.mark.parametrize("reason", ["success", "new link"])
-def test_failures_are_forgotten(play, reason):
-    for _ in range(30):
-        play.fail("c")
-        play.wait(0.25)
-    play.wait(100)
-    if reason == "success":
-        play.deliver_changes("c")
-    else:
-        play.tell(c=None)
-        play.tell(c=status_at(play.head))
-    play.fail("c")
-    play.wait(FIRST_RETRY_S)
-    assert "c" in play.machine.expected
-
-
 # Alone.
 
 
@@ -409,15 +174,6 @@ def test_a_committed_entry_is_copied_although_more_has_arrived_here(play):
     assert play.commit().results.keys() == {1}
 
 
-def test_of_two_entries_that_of_more_neighbours_is_copied():
-    for lone, usual in (0, 1), (1, 0):
-        play = Play("abcd")
-        play.tell(b=play.ahead(lone), c=play.ahead(usual), d=play.ahead(usual))
-        play.train()
-        play.deliver_results()
-        assert play.commit().step.skipped == {usual}
-
-
 def test_a_missed_entry_is_replayed_in_place_of_a_turn(play):
     play.contribute()
     play.deliver_changes()
@@ -450,19 +206,6 @@ def test_a_replay_asks_one_neighbour_for_few_results_at_once():
     assert len(play.sources()) == MAX_RESULTS_AT_ONCE
 
 
-def go_on_without_c(play, exchanges):
-    for _ in range(exchanges):
-        play.contribute()
-        play.tell(b=status_at(play.head, unreached=frozenset([2])))
-        play.deliver_changes("b")
-        play.wait(GRACE_S)
-        play.reduce()
-        play.deliver_results("ab")
-        play.commit()
-        play.tell(b=status_at(play.head))
-        play.handle(events.Begin())
-
-
 def test_entries_are_kept_only_while_a_member_may_lack_them(play):
     play.contribute()
     play.finish_exchange()
@@ -484,39 +227,7 @@ def test_entries_are_kept_for_a_founder_that_has_never_contributed():
     assert play.machine.result(first.digest, 0) is not None
 
 
-def test_the_others_go_on_beside_a_download_and_wait_only_if_it_lasts(play):
-    play.tell(c=None)
-    go_on_without_c(play, ENTRIES_FOR_ABSENT + 1)
-    play.tell(c=Status(is_downloading=True))
-    go_on_without_c(play, MAX_EXCHANGES_BEHIND)
-    assert MAX_EXCHANGES_BEHIND < len(play.machine.status.steps) <= MAX_ENTRIES
-    assert "c" in play.machine.expected
-
-
 # Forks and downloads.
-
-
-def download(play, head):
-    (fetch,) = play.wanted(STATE)
-    play.deliver(fetch, JointState(head, b"state"))
-
-
-def test_a_worse_history_is_not_followed(play):
-    play.tell(c=status_at(play.foreign(training=1)))
-    play.train()
-    play.answer(events.Encode)
-
-
-def test_a_group_does_not_follow_a_single_member_for_one_more_slice(play):
-    play.tell(c=status_at(play.foreign(training=play.head.training + 1)))
-    play.train()
-    play.answer(events.Encode)
-
-
-def test_a_member_that_is_alone_follows_a_history_with_one_more_slice(play):
-    play.tell(b=None, c=status_at(play.foreign(training=play.head.training + 1)))
-    play.train()
-    assert [fetch.peer for fetch in play.wanted(STATE)] == ["c"]
 
 
 def test_after_a_download_a_member_neither_contributes_nor_reduces(play):
@@ -584,26 +295,6 @@ def test_another_donor_is_asked_if_one_gives_nothing(play, trouble):
     assert [other.peer for other in play.wanted(STATE)] == list({"b", "c"} - {fetch.peer})
 
 
-def test_a_neighbour_whose_status_has_misled_is_not_followed_again(play):
-    play.tell(c=Status("wrong", True, 2, outlook=10**6))
-    play.train()
-    download(play, play.head)
-    play.encode()
-    play.wait(1000)
-    assert not play.wanted(STATE)
-
-
-def test_a_donor_whose_state_was_invalid_is_not_followed_again(play):
-    head = play.foreign(training=10**6)
-    play.tell(c=status_at(head))
-    play.train()
-    download(play, head)
-    play.answer(events.Take, events.Taken(is_valid=False))
-    play.encode()
-    play.wait(1000)
-    assert not play.wanted(STATE)
-
-
 def test_the_state_is_not_given_while_the_learner_changes_it(play):
     assert play.machine.head_to_give is play.head
     play.tell(b=play.ahead())
@@ -625,35 +316,6 @@ def test_only_the_same_results_with_another_head_are_evidence(play):
 
 
 # The first exchange.
-
-
-def test_the_first_exchange_waits_for_a_founder_unless_its_download_fails():
-    play = Play(is_first=True)
-    play.deliver_changes("b")
-    play.tell(c=Status(is_downloading=True))
-    play.wait(1000)
-    assert play.work is None
-    play.tell(c=OUTSIDE)
-    play.wait(GRACE_S)
-    assert play.reduce() == "ab"
-
-
-def test_a_founder_whose_download_has_failed_is_awaited_again_in_the_next_history():
-    play = Play(is_first=True)
-    play.tell(c=Status(is_downloading=True))
-    play.tell(c=OUTSIDE)
-    assert play.machine.expected == {"b"}
-    play.handle(events.Quit())
-    play.handle(events.Trained(Report(), True, 2, new_head(play.terms, "abc", round=2)))
-    assert play.machine.expected == {"b", "c"}
-
-
-def test_the_first_exchange_does_not_wait_for_a_founder_that_has_misled():
-    play = Play(is_first=True)
-    play.tell(c=Status("other", True, 1, outlook=10**6))
-    download(play, play.head)
-    play.wait(1000)
-    assert play.machine.expected == {"b"}
 
 
 @pytest.mark.parametrize(("round", "keeps_turn"), [(1, True), (2, False)])
