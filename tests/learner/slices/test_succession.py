@@ -2,6 +2,7 @@
 
 import dataclasses
 from collections import Counter
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -113,6 +114,23 @@ def test_slow_badly_linked_failed_and_new_members_reduce_nothing(options, reduce
     assert head.slowest == ("d" if "lines" in options else "")
 
 
+def test_a_new_member_reduces_if_only_it_reaches_all_others():
+    entry = entry_of(head_of("abcd"), "abcde", reach=dict.fromkeys("abcd", 3))
+    assert after(entry).reducers == ("e",)
+
+
+def test_a_founder_whose_line_is_not_measured_gets_the_usual_slice_and_bits():
+    states = states_of("abc", rates=dict.fromkeys("ab", LINE / 2))
+    head = first_head(TERMS, states, me="a", turn=Turn())
+    assert Counter(head.parts) == dict.fromkeys(range(3), MAX_PARTS // 3)
+    assert head.bits_of("c") == head.bits_of("a")
+
+
+def test_a_fast_member_sends_more_bits_and_a_newcomer_as_many_as_a_result_has():
+    head = after(entry_of(head_of("abcd"), lines={"d": LINE // 20}))
+    assert head.bits_of("a") > head.bits == head.bits_of("new")
+
+
 def test_founders_that_lack_a_link_reduce_nothing():
     states = states_of("abcd")
     for name in "ad":
@@ -141,6 +159,12 @@ def test_slices_follow_the_lines_but_not_their_noise():
     unequal = assign(reach, {"a": 2.0, "b": 1.0, "c": 1.0}, before=equal)
     assert Counter(unequal) == {"a": 48, "b": 24, "c": 24}
     assert sum(old != new for old, new in zip(equal, unequal, strict=True)) == 16
+
+
+def test_a_double_slice_stays_when_its_line_measures_a_little_slower():
+    reach = dict.fromkeys("abc", 2)
+    unequal = assign(reach, {"a": 2.1, "b": 1.0, "c": 1.0}, before=NEW)
+    assert assign(reach, {"a": 1.9, "b": 1.0, "c": 1.0}, before=unequal) == unequal
 
 
 def test_the_slices_of_a_fixed_plan_do_not_follow_the_lines():
@@ -178,6 +202,19 @@ def test_a_short_wait_ends_a_history_only_if_the_rates_agree(line, bits):
     report = replace(REPORT, speed=1e4)
     head = after(entry_of(head_of("abcd"), lines=dict.fromkeys("abcd", line), report=report))
     assert head.bits == bits
+
+
+def test_a_measured_wait_changes_no_plan_while_no_line_is_measured():
+    entry = partial(entry_of, head_of("abc"), lines=dict.fromkeys("abc", 0))
+    plain = after(entry())
+    waited = after(entry(report=replace(REPORT, speed=3.0)))
+    assert (waited.bits, waited.turn) == (plain.bits, plain.turn)
+
+
+@pytest.mark.parametrize(("work_s", "planned_s"), [(0.0, 2.0), (0.5, 0.5)])
+def test_the_work_for_whole_models_stands_in_until_a_member_has_compressed(work_s, planned_s):
+    reports = [Report(work_s=0.1), Report(work_s=work_s, whole_work_s=2.0)]
+    assert joined(reports).work_s == planned_s
 
 
 def test_the_member_that_has_waited_least_shows_the_speed_of_the_lines():
@@ -220,6 +257,11 @@ def test_a_larger_slice_counts_more_in_the_shares():
     head = replace(head_of("ab"), parts=(0, 0, 0, 1))
     entry = Entry(head, {0: entry_of(head, "ab").results[0], 1: entry_of(head, "bc").results[1]})
     assert entry.shares() == {"a": 0.375, "b": 0.5, "c": 0.125}
+
+
+def test_no_member_has_a_share_in_an_entry_to_which_none_has_added():
+    result = Result(ResultHeader((Contributor("a", 0, 1, 0),), REPORT, b""), b"")
+    assert Entry(head_of("ab"), {0: result}).shares() == {"a": 0.0}
 
 
 @pytest.mark.parametrize("cut", [slice(0, 3), slice(8, None), slice(0, -1)])
