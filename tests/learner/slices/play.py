@@ -67,6 +67,7 @@ class Play:
     def handle(self, event):
         for effect in self.machine.handle(event, self.now):
             if isinstance(effect, Fetch):
+                assert effect not in self.fetches
                 self.fetches.add(effect)
             elif isinstance(effect, events.Cancel):
                 self.fetches.remove(effect.fetch)
@@ -163,9 +164,11 @@ class Play:
         return replace(self.head, digest="other", parent="unknown", training=training, round=7)
 
 
-def go_on_without_c(play, exchanges):
+def go_on_without_c(play, exchanges, *, has_steps=True):
     for _ in range(exchanges):
-        play.contribute()
+        play.train(has_steps=has_steps)
+        if has_steps:
+            play.encode()
         play.tell(b=status_at(play.head, unreached=frozenset([2])))
         play.deliver_changes("b")
         play.wait(GRACE_S)

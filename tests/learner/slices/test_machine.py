@@ -1,6 +1,7 @@
 """The machine's rules, one at a time. Member `a` is the machine, and the test plays the others."""
 
 import struct
+import weakref
 
 import pytest
 from msgspec.structs import replace
@@ -9,7 +10,7 @@ from learner.slices import codec, commands, events
 from learner.slices.events import CHANGE, RESULT, STATE
 from learner.slices.history import OUTSIDE, Change, ChangeHeader, Report, Status
 from learner.slices.kept_entries import ENTRIES_FOR_ABSENT
-from learner.slices.machine import GRACE_S, MAX_RESULTS_AT_ONCE, Outside
+from learner.slices.machine import GRACE_S, MAX_RESULTS_AT_ONCE, Machine, Outside
 from tests.learner.slices.play import (
     PATIENCE_S,
     Play,
@@ -48,6 +49,39 @@ def test_a_reducer_waits_for_each_member_in_step_however_long_it_takes(play):
     assert len(play.commit().results) == 3
 
 
+def test_a_reducer_waits_for_a_newcomer_in_step_too(play):
+    play.tell(d=status_at(play.head))
+    play.contribute()
+    play.deliver_changes("bc")
+    assert play.work is None
+    play.deliver_changes()
+    assert play.reduce() == "abcd"
+
+
+def test_a_newcomer_is_not_asked_for_its_change_once_the_reduction_runs(play):
+    play.contribute()
+    play.deliver_changes()
+    play.tell(d=status_at(play.head))
+    assert not play.wanted(CHANGE)
+
+
+def test_a_reducer_frees_the_changes_when_it_has_its_result(play):
+    play.contribute()
+    payload = memoryview(b"change")
+    reference = weakref.ref(payload)
+    play.deliver(play.wanted(CHANGE)[0], Change(ChangeHeader(Report(), 2), payload))
+    del payload
+    play.deliver_changes()
+    play.reduce()
+    assert reference() is None
+
+
+def test_a_turn_begins_again_if_its_script_was_lost(play):
+    turn = play.answer(events.Train).turn
+    play.handle(events.Begin())
+    assert play.answer(events.Train).turn == turn
+
+
 def test_a_change_is_only_for_its_reducer_and_its_head(play):
     digest = play.head.digest
     assert play.machine.change_for("b", digest) is None
@@ -56,6 +90,15 @@ def test_a_change_is_only_for_its_reducer_and_its_head(play):
     assert play.machine.change_for("b", digest).payload == b"1"
     assert play.machine.change_for("b", play.head.parent) is None
     assert play.machine.change_for("d", digest) is None
+
+
+def test_all_own_changes_can_be_judged_after_the_commit_but_only_for_their_head(play):
+    digest = play.head.digest
+    play.train()
+    play.answer(events.Encode, events.Encoded((b"0", b"1", b"2")))
+    play.finish_exchange()
+    assert [change.payload for change in play.machine.own_changes(digest)] == [b"0", b"1", b"2"]
+    assert not play.machine.own_changes(play.head.digest)
 
 
 def test_a_turn_without_steps_offers_empty_changes_and_still_reduces(play):
@@ -107,6 +150,16 @@ def test_a_missing_member_gets_a_grace_and_then_its_slice_is_skipped(play, how):
     assert play.commit().step.skipped == {2}
 
 
+def test_the_grace_of_a_member_begins_when_it_is_lost_and_not_with_the_exchange(play):
+    play.contribute()
+    play.deliver_changes("b")
+    play.wait(100)
+    play.tell(c=None)
+    assert play.work is None
+    play.wait(GRACE_S)
+    assert play.reduce() == "ab"
+
+
 def test_a_slice_is_not_skipped_at_once_when_its_reducer_is_lost_later(play):
     play.contribute()
     play.deliver_changes()
@@ -130,6 +183,17 @@ def test_a_member_that_is_alone_commits_nothing_and_leaves_when_its_patience_end
     play.wait(1)
     play.answer(events.Left)
     assert not play.machine.status.is_open
+    assert not play.machine.expected
+
+
+def test_a_member_without_working_neighbours_still_commits_a_complete_entry(play):
+    play.contribute()
+    play.deliver_changes()
+    play.reduce()
+    play.idle = {"b", "c"}
+    play.tell(b=status_at(play.head, held=frozenset([1, 2])))
+    play.deliver_results()
+    assert not play.commit().step.skipped
 
 
 def test_when_company_returns_the_others_get_a_grace_to_return_too(play):
@@ -183,9 +247,32 @@ def test_a_missed_entry_is_replayed_in_place_of_a_turn(play):
     play.tell(b=play.ahead(), c=None)
     play.handle(events.Begin())
     assert (play.work, play.wanted(CHANGE)) == (None, [])
+    assert not play.machine.status.has_trained
     assert play.sources() == {0: "b", 1: "b", 2: "b"}
     play.deliver_results()
     play.commit()
+
+
+def test_a_replay_fetches_only_the_results_that_the_entry_has(play):
+    play.tell(b=play.ahead(2))
+    assert not play.wanted(CHANGE)
+    assert play.sources().keys() == {0, 1}
+
+
+def test_a_replay_asks_each_reducer_for_its_own_result(play):
+    play.tell(b=None, c=None)
+    play.tell(b=play.ahead(), c=play.ahead())
+    sources = play.sources()
+    assert (sources[1], sources[2]) == ("b", "c")
+
+
+def test_nothing_is_fetched_while_the_learner_applies_an_entry(play):
+    play.tell(b=play.ahead(2))
+    play.train()
+    play.deliver_results()
+    assert isinstance(play.work, events.Commit)
+    play.tell(b=None)
+    assert not play.fetches
 
 
 def test_a_replay_does_not_wait_for_a_reducer_that_lacks_its_own_result(play):
@@ -243,6 +330,36 @@ def test_after_a_download_a_member_neither_contributes_nor_reduces(play):
     assert (play.machine.status.unreached, play.machine.status.steps) == ({0}, ())
 
 
+def test_a_download_lasts_until_the_learner_has_taken_the_state(play):
+    head = play.foreign(training=10**6)
+    play.tell(c=status_at(head))
+    play.train()
+    download(play, head)
+    assert isinstance(play.work, events.Take)
+    assert play.machine.status.is_downloading
+    assert play.machine.head_to_give is None
+
+
+def test_a_turn_is_dropped_in_a_fork_of_the_same_round(play):
+    head = replace(play.foreign(training=10**6), round=play.head.round)
+    play.tell(c=status_at(head))
+    play.train()
+    download(play, head)
+    assert not play.answer(events.Take).keeps_turn
+
+
+def test_a_state_that_is_worse_than_its_donors_status_is_not_taken(play):
+    """The first download gives `a` a long history, with which a short one cannot catch up."""
+    head = replace(play.foreign(training=10**6), digest="better")
+    play.tell(c=status_at(head))
+    play.train()
+    download(play, head)
+    play.answer(events.Take, events.Taken(is_valid=True))
+    play.tell(b=status_at(play.foreign(training=10**7)))
+    download(play, play.foreign(training=1))
+    assert play.work is None
+
+
 def test_a_half_of_a_split_network_keeps_its_share(play):
     play.tell(c=None)
     go_on_without_c(play, 3)
@@ -251,6 +368,27 @@ def test_a_half_of_a_split_network_keeps_its_share(play):
     play.train()
     download(play, head)
     assert play.answer(events.Take).own_share == 3 / 6
+
+
+def test_turns_without_steps_add_nothing_to_the_own_share(play):
+    play.tell(c=None)
+    go_on_without_c(play, 3, has_steps=False)
+    head = replace(play.foreign(training=10**6), members={"c": play.head.members["b"]})
+    play.tell(c=status_at(head))
+    play.train()
+    download(play, head)
+    assert play.answer(events.Take).own_share == 0
+
+
+def test_the_own_share_depends_only_on_the_other_members_of_a_fork(play):
+    """The fork has counted all three, while `a` and `b` have gone on without `c`."""
+    head = replace(play.foreign(training=10**6), round=play.head.next_round)
+    play.tell(c=None)
+    go_on_without_c(play, 1)
+    play.tell(c=status_at(head))
+    play.train()
+    download(play, head)
+    assert play.answer(events.Take).own_share == 1
 
 
 def test_a_turn_that_a_download_has_dropped_adds_nothing_to_the_own_share(play):
@@ -280,7 +418,7 @@ def test_a_member_that_has_trained_more_rounds_than_the_others_keeps_no_more_tha
     assert play.answer(events.Take).own_share == 1
 
 
-@pytest.mark.parametrize("trouble", ["invalid", "lost", "downloads"])
+@pytest.mark.parametrize("trouble", ["invalid", "lost", "downloads", "left"])
 def test_another_donor_is_asked_if_one_gives_nothing(play, trouble):
     head = play.foreign(training=10**6)
     play.tell(b=status_at(head), c=status_at(head))
@@ -290,8 +428,12 @@ def test_another_donor_is_asked_if_one_gives_nothing(play, trouble):
         download(play, head)
         play.answer(events.Take, events.Taken(is_valid=False))
     else:
-        status = None if trouble == "lost" else status_at(head, is_downloading=True)
-        play.tell(**{fetch.peer: status})
+        statuses = {
+            "lost": None,
+            "downloads": status_at(head, is_downloading=True),
+            "left": Status(head.digest),
+        }
+        play.tell(**{fetch.peer: statuses[trouble]})
     assert [other.peer for other in play.wanted(STATE)] == list({"b", "c"} - {fetch.peer})
 
 
@@ -313,6 +455,48 @@ def test_only_the_same_results_with_another_head_are_evidence(play):
     }
     digest = play.head.digest
     assert play.machine.kept.compare(statuses) == {("b", digest): True, ("c", digest): False}
+
+
+# Joining.
+
+
+def restart(play):
+    """Replace the machine by one without a history, and return the head of a later round."""
+    head = replace(play.foreign(training=10**6), round=6)
+    play.answer(events.Train)
+    play.handle(events.Quit())
+    play.machine = Machine("a", play.terms, round=0)
+    play.tell(b=status_at(head), c=status_at(head))
+    return head
+
+
+def test_a_newcomer_tells_that_it_downloads(play):
+    restart(play)
+    assert play.machine.status == OUTSIDE
+    play.handle(events.Trained(Report(), True, 1))
+    assert play.machine.status.is_downloading
+
+
+def test_a_newcomer_tries_each_donor_and_then_trains_by_itself(play):
+    restart(play)
+    play.handle(events.Trained(Report(), True, 1))
+    donors = set()
+    for _ in range(2):
+        (fetch,) = play.wanted(STATE)
+        donors.add(fetch.peer)
+        play.fail(fetch.peer)
+    assert donors == {"b", "c"}
+    play.answer(events.Left)
+    assert play.machine.status == OUTSIDE
+
+
+def test_a_newcomer_keeps_a_share_for_the_rounds_that_it_has_trained_by_itself(play):
+    head = restart(play)
+    for round in 1, 2, 3:
+        play.handle(events.MixedOutside((), round, trained_rounds=1))
+    play.handle(events.Trained(Report(), True, 4))
+    download(play, head)
+    assert play.answer(events.Take).own_share == 3 / 6
 
 
 # The first exchange.
@@ -352,5 +536,7 @@ def test_a_history_that_has_ended_serves_its_entry_until_whole_models_are_mixed(
     assert isinstance(play.machine.phase, Outside)
     play.handle(events.MixedOutside((), 3, 1))
     assert play.machine.result(digest, 0) is not None
+    assert play.machine.own_changes(digest)
     play.handle(events.MixedOutside(("b",), 3, 1))
+    assert not play.machine.own_changes(digest)
     assert play.machine.status == OUTSIDE

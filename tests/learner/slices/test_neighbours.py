@@ -1,13 +1,14 @@
 """What the machine concludes from its neighbours' statuses: whom it awaits, asks and follows."""
 
 import pytest
+from msgspec.structs import replace
 
 from learner.slices import events
-from learner.slices.events import CHANGE, STATE
+from learner.slices.events import CHANGE, RESULT, STATE
 from learner.slices.history import MAX_ENTRIES, OUTSIDE, Report, Status
 from learner.slices.kept_entries import ENTRIES_FOR_ABSENT
 from learner.slices.machine import GRACE_S
-from learner.slices.neighbours import FIRST_RETRY_S, MAX_EXCHANGES_BEHIND
+from learner.slices.neighbours import FIRST_RETRY_S, MAX_EXCHANGES_BEHIND, MAX_RETRY_S
 from tests.learner.slices.play import Play, download, go_on_without_c, new_head, status_at
 
 
@@ -34,6 +35,14 @@ def test_nobody_is_left_out_while_a_pause_holds_the_job(play):
     assert play.work is None
 
 
+def test_a_pause_lets_a_reducer_finish_with_the_changes_of_all(play):
+    play.is_held = True
+    play.tell()
+    play.contribute()
+    play.deliver_changes()
+    assert play.reduce() == "abc"
+
+
 def test_the_others_go_on_beside_a_download_and_wait_only_if_it_lasts(play):
     play.tell(c=None)
     go_on_without_c(play, ENTRIES_FOR_ABSENT + 1)
@@ -41,6 +50,41 @@ def test_the_others_go_on_beside_a_download_and_wait_only_if_it_lasts(play):
     go_on_without_c(play, MAX_EXCHANGES_BEHIND)
     assert MAX_EXCHANGES_BEHIND < len(play.machine.status.steps) <= MAX_ENTRIES
     assert "c" in play.machine.expected
+
+
+def test_the_others_go_on_beside_a_replay_and_wait_only_if_it_lasts(play):
+    behind = play.statuses["c"]
+    play.tell(c=None)
+    go_on_without_c(play, 2)
+    play.tell(c=behind)
+    go_on_without_c(play, MAX_EXCHANGES_BEHIND)
+    assert "c" in play.machine.expected
+
+
+@pytest.mark.parametrize("how", ["stalled", "left", "in a fork"])
+def test_a_neighbour_that_does_not_catch_up_is_not_awaited_and_gets_no_more_entries(play, how):
+    statuses = {
+        "stalled": Status(is_downloading=True),
+        "left": Status(play.head.digest),
+        "in a fork": status_at(play.foreign(training=1)),
+    }
+    play.idle = {"c"} if how == "stalled" else set()
+    play.tell(c=statuses[how])
+    go_on_without_c(play, ENTRIES_FOR_ABSENT + 1)
+    assert play.machine.expected == {"b"}
+    assert len(play.machine.status.steps) == 1
+
+
+def test_a_download_that_has_lasted_in_one_history_does_not_stop_the_next_at_once(play):
+    play.tell(c=Status(is_downloading=True))
+    go_on_without_c(play, MAX_EXCHANGES_BEHIND)
+    assert "c" in play.machine.expected
+    head = play.foreign(training=10**6)
+    play.tell(b=status_at(head))
+    play.train()
+    download(play, head)
+    play.answer(events.Take, events.Taken(is_valid=True))
+    assert play.machine.expected == {"b"}
 
 
 # Founders.
@@ -55,6 +99,14 @@ def test_the_first_exchange_waits_for_a_founder_unless_its_download_fails():
     play.tell(c=OUTSIDE)
     play.wait(GRACE_S)
     assert play.reduce() == "ab"
+
+
+def test_a_founder_is_awaited_before_and_during_its_download_and_after_a_restart():
+    play = Play(is_first=True)
+    downloading = Status(is_downloading=True)
+    for status in OUTSIDE, downloading, downloading, status_at(play.head), OUTSIDE:
+        play.tell(c=status)
+        assert play.machine.expected == {"b", "c"}
 
 
 def test_a_founder_whose_download_has_failed_is_awaited_again_in_the_next_history():
@@ -106,6 +158,17 @@ def test_a_held_result_is_claimed_only_for_the_members_own_head(play):
     assert status.has_result(play.head.digest, 2)
     assert not status.has_result(play.head.digest, 1)
     assert not status.has_result("next", 2)
+
+
+def test_a_member_claims_the_results_of_the_entries_that_it_keeps(play):
+    status = play.ahead()
+    assert status.has_result(play.head.digest, 1)
+    assert not status.has_result(status.head, 1)
+
+
+def test_a_result_that_is_held_for_another_head_is_not_requested(play):
+    play.tell(c=None, b=Status(play.head.parent, True, held=frozenset([2])))
+    assert play.sources() == {1: "b"}
 
 
 def test_a_reducer_that_will_not_reduce_is_no_source(play):
@@ -161,6 +224,27 @@ def test_failures_are_forgotten(play, reason):
     assert "c" in play.machine.expected
 
 
+@pytest.mark.parametrize("how", ["held", "committed"])
+def test_a_result_comes_from_another_neighbour_after_a_failed_transfer(how):
+    play = Play("abcd")
+    status = status_at(play.head, held=frozenset([3])) if how == "held" else play.ahead()
+    play.tell(b=status, c=status, d=None)
+    failing = play.sources()[3]
+    play.fail(failing)
+    assert {fetch.peer for fetch in play.wanted(RESULT)} == {"b", "c"} - {failing}
+    assert 3 in play.sources()
+
+
+def test_a_neighbour_whose_transfers_kept_failing_is_company_again_after_its_wait(play):
+    for _ in range(40):
+        play.fail("c")
+        play.wait(0.25)
+    play.tell(b=None, c=OUTSIDE)
+    play.contribute()
+    play.wait(1000)
+    assert play.work is None
+
+
 # Which history is followed.
 
 
@@ -182,6 +266,41 @@ def test_a_member_that_is_alone_follows_a_history_with_one_more_slice(play):
     assert [fetch.peer for fetch in play.wanted(STATE)] == ["c"]
 
 
+@pytest.mark.parametrize(("best", "better"), ["bc", "cb"])
+def test_the_best_of_several_better_histories_is_followed(play, best, better):
+    play.tell(
+        **{
+            best: status_at(replace(play.foreign(training=10**7), digest="best")),
+            better: status_at(play.foreign(training=10**6)),
+        }
+    )
+    play.train()
+    assert [fetch.peer for fetch in play.wanted(STATE)] == [best]
+
+
+def test_a_history_that_has_ended_is_not_followed_whatever_outlook_it_claims(play):
+    play.tell(c=Status("other", is_open=False, outlook=10**6))
+    play.train()
+    play.answer(events.Encode)
+
+
+def test_the_head_before_a_downloaded_one_is_no_other_history(play):
+    """Its outlook can be higher, because it counts members that the entry has left out."""
+    head = play.foreign(training=10**6)
+    play.tell(b=status_at(head))
+    play.train()
+    download(play, head)
+    play.answer(events.Take, events.Taken(is_valid=True))
+    play.tell(c=Status(head.parent, True, head.round, outlook=head.training + 100))
+    assert not play.wanted(STATE)
+
+
+def test_a_history_is_joined_only_for_a_round_that_is_still_to_come(play):
+    to_join = play.machine.neighbours.to_join
+    assert to_join(after_round=play.head.round) in {"b", "c"}
+    assert not to_join(after_round=play.head.next_round)
+
+
 def test_a_neighbour_whose_status_has_misled_is_not_followed_again(play):
     play.tell(c=Status("wrong", True, 2, outlook=10**6))
     play.train()
@@ -200,3 +319,16 @@ def test_a_donor_whose_state_was_invalid_is_not_followed_again(play):
     play.encode()
     play.wait(1000)
     assert not play.wanted(STATE)
+
+
+@pytest.mark.parametrize("reason", ["in step", "new link"])
+def test_a_neighbour_that_has_misled_gets_another_chance(play, reason):
+    better = status_at(play.foreign(training=10**6))
+    play.tell(c=better)
+    play.train()
+    download(play, play.head)
+    play.encode()
+    play.wait(MAX_RETRY_S)
+    play.tell(c=status_at(play.head) if reason == "in step" else None)
+    play.tell(c=better)
+    assert [fetch.peer for fetch in play.wanted(STATE)] == ["c"]
