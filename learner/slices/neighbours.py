@@ -12,7 +12,7 @@ Rules kept here:
 - the history with the best outlook wins. A member that is alone adds nothing to its outlook, so a
   large group never follows a single member for the sake of one slice;
 - a neighbour whose state was invalid, or worse than its status, is neither followed nor awaited
-  until it has been in step;
+  until it has been in step, or the link is new;
 - after a failed transfer, a neighbour is neither asked nor awaited for a moment. That moment
   doubles until a transfer succeeds, or the link is new. So one failure excludes no member, and a
   neighbour whose transfers keep failing stops no other.
@@ -113,7 +113,9 @@ class Neighbours:
         self._fail(peer, now, MAX_RETRY_S)
 
     def keeps_failing(self, peer: str) -> bool:
-        """Whether many transfers in a row have failed."""
+        """Whether its state has misled this peer, or many transfers in a row have failed."""
+        if peer in self._misleading:
+            return True
         return peer in self._failed_until and self._retry_s.get(peer) == MAX_RETRY_S
 
     def _fail(self, peer: str, now: float, retry_s: float) -> None:

@@ -321,6 +321,18 @@ def test_a_donor_whose_state_was_invalid_is_not_followed_again(play):
     assert not play.wanted(STATE)
 
 
+def test_a_member_that_all_neighbours_have_misled_leaves_the_history(play):
+    head = play.foreign(training=10**6)
+    play.tell(b=status_at(head), c=status_at(head))
+    play.train()
+    for _ in "bc":
+        play.wait(2 * MAX_RETRY_S)  # a download outlasts the pause after the one before
+        download(play, head)
+        play.answer(events.Take, events.Taken(is_valid=False))
+    play.encode()
+    play.answer(events.Left)
+
+
 @pytest.mark.parametrize("reason", ["in step", "new link"])
 def test_a_neighbour_that_has_misled_gets_another_chance(play, reason):
     better = status_at(play.foreign(training=10**6))
