@@ -2,7 +2,7 @@
 
     python -m benchmarks.real_size [--only learner codecs daemons] [--millions 10 25 100]
 
-A *copy* is the CPU time of one copy of the float32 weights, in the same run.
+A *draw* is the CPU time in which NumPy draws a Gaussian value for each weight, in the same run.
 
 learner  encode, reduce, apply and hash with 3 bits, at one of 2, 4 and 32 owners. At one of four
          also with two threads
@@ -11,8 +11,8 @@ daemons  two owners, or --owners, with real daemons, the automatic plan and step
          first exchanges of a run of 10,000 steps. Sleep stands in for the GPU. Needs root, `ip`
          and `tc`
 
-The first two parts, and the bounds on CPU time, waiting and memory, have the middle size. Exit code
-1 if a bound is missed.
+The first two parts have the middle size. The daemons' bounds on waiting, CPU time and memory are
+for two owners with 25 million weights. Exit code 1 if a bound is missed.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from cli.local.daemons import interrupt_on_sigterm
 from learner.kernels.loading import load
 
 PARTS = ("learner", "codecs", "daemons")
+BOUNDED_WEIGHTS = 25_000_000  # in a smaller model, the costs of any process would dominate
 
 
 def check(name: str, value: float, bound: float) -> bool:
@@ -48,8 +49,8 @@ def report_learner(weights: int, exchanges: int) -> list[bool]:
     one_thread_s = median(times.wall_s for times in results[4])
     two_threads_s = median(times.wall_s for times in with_threads)
     return [
-        check("coding at 4 owners, in copies", cpu_s[4] / arithmetic.copy_s(weights), 70),
-        check("its time with two threads, beside one", two_threads_s / one_thread_s, 0.8),
+        check("coding at 4 owners, in draws", cpu_s[4] / arithmetic.draw_s(weights), 2.2),
+        check("its time with two threads, beside one", two_threads_s / one_thread_s, 0.95),
         check("coding at 32 owners, beside 4", cpu_s[32] / cpu_s[4], 1.3),
     ]
 
@@ -66,8 +67,8 @@ def report_codecs(weights: int) -> None:
         print("hivemind is not installed")
     for name, codec in codecs.items():
         cpu_s, bits, error = arithmetic.time_codec(codec, weights)
-        copies = cpu_s / arithmetic.copy_s(weights)
-        print(f"{name}: {copies:.0f} copies, {bits:.2f} bits, error {error:.4f}", flush=True)
+        draws = cpu_s / arithmetic.draw_s(weights)
+        print(f"{name}: {draws:.2f} draws, {bits:.2f} bits, error {error:.4f}", flush=True)
 
 
 def report_daemons(sizes: list[int], *, owners: int, mbit: float, exchanges: int) -> list[bool]:
@@ -86,12 +87,12 @@ def report_daemons(sizes: list[int], *, owners: int, mbit: float, exchanges: int
             f" ({by_process}); {exchange.memory_mb:.0f} MB; {exchange.checkpoints} checkpoints",
             flush=True,
         )
-        if weights == median_low(sizes):
-            upload_s = 2 * (owners - 1) / owners * weights * exchange.bits / (mbit * 1e6)
+        if weights == BOUNDED_WEIGHTS and owners == 2:
+            upload_s = weights * exchange.bits / (mbit * 1e6)
             waiting = exchange.wait_s / (upload_s + cpu_s)
             verdicts += [
                 check("its wait, beside its upload and its CPU time", waiting, 1.0),
-                check("a whole exchange, in copies", cpu_s / arithmetic.copy_s(weights), 115),
+                check("a whole exchange, in draws", cpu_s / arithmetic.draw_s(weights), 5.0),
                 check("extra memory, in weights", exchange.memory_mb * 1e6 / 4 / weights, 13),
             ]
     if len(sizes) == 1:

@@ -41,11 +41,16 @@ LAYERS = 4
 Codec = Callable[[Tensor], tuple[Tensor, int]]  # returns what arrives, and its bytes
 
 
-def copy_s(weights: int) -> float:
-    """Return the least CPU time of one copy of so many float32 values."""
-    source, target = numpy.ones((2, weights), numpy.float32)
-    timer = timeit.Timer(lambda: numpy.copyto(target, source), timer=time.process_time)
-    return min(timer.repeat(9, 1))
+def draw_s(weights: int) -> float:
+    """Return the least CPU time in which NumPy draws so many Gaussian values.
+
+    The time of a copy would be no steady unit: it follows the memory's bandwidth, which differs
+    twofold between virtual machines of one type."""
+    values, generator = numpy.ones(weights, numpy.float32), numpy.random.default_rng(0)
+    timer = timeit.Timer(
+        lambda: generator.standard_normal(out=values, dtype=numpy.float32), timer=time.process_time
+    )
+    return min(timer.repeat(3, 1))
 
 
 @dataclass(slots=True)

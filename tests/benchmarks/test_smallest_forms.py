@@ -102,7 +102,7 @@ FORMS = [
     ),
     Form(
         "real_size --only learner codecs --millions 0.1 --exchanges 1",
-        "in copies: #…beside one: #…beside 4: #…2 bits: # copies, # bits",
+        "in draws: #…beside one: #…beside 4: #…2 bits: # draws, # bits",
     ),
     Form("links --mb 1 --pairs 1 --dials 1", "link_ready_ms: #…tls 1 in # # # #…tcp 1 out # # # #"),
     Form(
