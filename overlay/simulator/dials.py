@@ -82,6 +82,11 @@ class Dials:
     def _can_dial(self, peer: SimulatedPeer, other: SimulatedPeer) -> bool:
         return other.id not in self._network.hidden and not self._network.is_cut(peer.id, other.id)
 
+    def _knows_address(self, peer: SimulatedPeer, relay: SimulatedPeer) -> bool:
+        """A relayed address has only the relay's id, so the dialling peer looks the relay up."""
+        entry = peer.machine.table.live_entry(relay.id)
+        return entry is not None and relay in map(self._network.listener, entry.own_addresses)
+
     def _delay_s(self, messages: int) -> float:
         """Draw the time that this many messages take, one after the other."""
         return sum(self._conditions.delay_s(self._rng) for _ in range(messages))
@@ -139,7 +144,9 @@ class Dials:
         """
         network = self._network
         relay, other = map(network.peer, split_relayed(address))
-        can_dial_relay = not relay.stopped and self._can_dial(peer, relay)
+        can_dial_relay = (
+            not relay.stopped and self._can_dial(peer, relay) and self._knows_address(peer, relay)
+        )
         relay_reaches_target = (
             relay.running
             and other.id in relay.connections

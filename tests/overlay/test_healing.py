@@ -29,6 +29,12 @@ def test_the_overlay_heals_after_a_random_history(seed, max_members):
     assert outcome.healed_s is not None, outcome
 
 
+def test_members_that_lack_a_relays_new_address_do_not_get_through_it():
+    outcome = live_through(176, limit_s=300.0, max_members=40)
+    assert outcome.events[-1] == "2 are restored"
+    assert outcome.healed_s is not None, outcome
+
+
 PRINT_A_HISTORY = """
 from overlay.machine.machine import OverlayMachine
 from overlay.simulator.histories import History
