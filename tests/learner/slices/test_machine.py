@@ -522,6 +522,30 @@ def test_a_member_that_returns_to_a_first_head_does_not_contribute_twice():
     assert not play.answer(events.Take).keeps_turn
 
 
+def test_a_member_that_replays_its_way_back_to_a_head_does_not_contribute_twice(play):
+    parent = play.head
+    play.contribute()
+    play.deliver_changes()
+    play.reduce()
+    play.deliver_results()
+    entry = play.commit()
+    head = play.head
+    play.tell(**dict.fromkeys("bc", status_at(head, steps=(entry.step,))))
+    play.handle(events.Begin())
+    play.contribute()
+    play.handle(events.Quit())
+    play.handle(events.Trained(Report(), True, head.next_round))
+    download(play, parent)
+    play.answer(events.Take, events.Taken(is_valid=True))
+    play.deliver_results()
+    play.commit()
+    assert play.head == head
+    play.handle(events.Begin())
+    play.train()
+    assert play.work is None
+    assert not play.wanted(CHANGE)
+
+
 def test_a_history_that_has_ended_serves_its_entry_until_whole_models_are_mixed(play):
     digest = play.head.digest
     play.contribute()
