@@ -27,7 +27,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Collection, Hashable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import assert_never
 
 from learner.protocol.channel import Buffer
@@ -407,8 +407,11 @@ class Machine:
             return
         head = phase.head
         exchange = Exchange(head, may_contribute=phase.keeps_turn)
+        trained = phase.download.trained
+        if not phase.keeps_turn:  # so a second download cannot bring the steps back
+            trained = replace(trained, has_steps=False)
         self._own_share = OwnShare(head.round)
-        self._forget_history(Deciding(exchange, phase.download.trained))
+        self._forget_history(Deciding(exchange, trained))
 
     def _on_applied(self, phase: Committing, applied: events.Applied) -> None:
         # All members reject the same results, so the entry keeps them for those that replay it.

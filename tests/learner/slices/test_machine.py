@@ -522,6 +522,21 @@ def test_a_member_that_returns_to_a_first_head_does_not_contribute_twice():
     assert not play.answer(events.Take).keeps_turn
 
 
+def test_a_turn_that_a_download_has_dropped_is_not_sent_after_the_next_download():
+    play = Play(is_first=True)
+    head = play.head
+    play.handle(events.Quit())
+    play.handle(events.Trained(Report(), True, 1))
+    download(play, head)
+    play.answer(events.Take, events.Taken(is_valid=True))
+    other = replace(new_head(play.terms, "abc", state="other"), training=10**6)
+    play.tell(b=status_at(other), c=status_at(other))
+    download(play, other)
+    play.answer(events.Take, events.Taken(is_valid=True))
+    assert play.work is None
+    assert [len(change.payload) for change in play.machine.own_changes(other.digest)] == [0] * 3
+
+
 def test_a_member_that_replays_its_way_back_to_a_head_does_not_contribute_twice(play):
     parent = play.head
     play.contribute()

@@ -30,6 +30,11 @@ def test_a_new_history_ends_beside_an_owner_that_is_far_ahead_without_one():
     check(4, [536206283145])
 
 
+@pytest.mark.quick
+def test_a_member_that_changes_its_history_twice_in_a_turn_is_not_counted_without_steps():
+    check(3, [881667911196])
+
+
 @pytest.mark.gate
 @pytest.mark.parametrize(("owners", "count"), [(2, 100), (3, 100), (4, 60), (9, 12), (32, 1)])
 def test_fixed_histories_heal(owners, count):
