@@ -12,7 +12,7 @@ Rules kept here:
 - the history with the best outlook wins. A member that is alone adds nothing to its outlook, so a
   large group never follows a single member for the sake of one slice;
 - a neighbour whose state was invalid, or worse than its status, is neither followed nor awaited
-  until it has been in step, or the link is new;
+  until it has been in step or has left its history, or the link is new;
 - after a failed transfer, a neighbour is neither asked nor awaited for a moment. That moment
   doubles until a transfer succeeds, or the link is new. So one failure excludes no member, and a
   neighbour whose transfers keep failing stops no other.
@@ -70,8 +70,8 @@ class Neighbours:
 
     @property
     def usable(self) -> frozenset[str]:
-        """The working neighbours whose transfers have not just failed."""
-        return self.observed.working.difference(self._failed_until)
+        """The working neighbours, unless they mislead or their transfers have just failed."""
+        return self.observed.working.difference(self._misleading, self._failed_until)
 
     def can_give(self, peer: str) -> bool:
         """Whether a neighbour may be asked for a result. It need not be working for that."""
@@ -89,7 +89,7 @@ class Neighbours:
         self._misleading = {
             peer
             for peer in self._misleading & observed.statuses.keys()
-            if observed.statuses[peer].head not in chain
+            if observed.statuses[peer].is_open and observed.statuses[peer].head not in chain
         }
         self.observed = observed
 
@@ -112,9 +112,13 @@ class Neighbours:
         self._misleading.add(peer)
         self._fail(peer, now, MAX_RETRY_S)
 
+    def misleads(self, peer: str) -> bool:
+        """Whether a neighbour is in a history into which this peer will not follow it."""
+        return peer in self._misleading
+
     def keeps_failing(self, peer: str) -> bool:
         """Whether its state has misled this peer, or many transfers in a row have failed."""
-        if peer in self._misleading:
+        if self.misleads(peer):
             return True
         return peer in self._failed_until and self._retry_s.get(peer) == MAX_RETRY_S
 
@@ -194,7 +198,7 @@ class Neighbours:
             counts = self._exchanges_behind
             catching_up = self.catching_up(head, chain)
             expected.update(peer for peer in catching_up if counts[peer] >= MAX_EXCHANGES_BEHIND)
-        expected &= self.usable - self._misleading
+        expected &= self.usable
         if self.observed.is_held:
             expected.update(head.members)
         return frozenset(expected - {self._me})
@@ -216,7 +220,7 @@ class Neighbours:
         statuses = self.statuses
         return self._best(
             peer
-            for peer in self.usable - self._misleading
+            for peer in self.usable
             if statuses[peer].head not in chain
             and all(step.parent != head.digest for step in statuses[peer].steps)
             and (statuses[peer].outlook, statuses[peer].head) > (outlook, head.digest)

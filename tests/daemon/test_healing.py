@@ -495,6 +495,19 @@ async def test_healthy_owners_compress_beside_a_faulty_one_and_name_it_on_eviden
         assert warnings(faulty)[0][1].startswith("c keeps computing")
 
 
+@pytest.mark.parametrize("fault", ["head", "outlook"])
+@pytest.mark.parametrize("faulty", [0, 1])
+async def test_an_only_partner_with_a_wrong_status_does_not_stop_the_run(peers, faulty, fault):
+    network = Network(lines_of("ab"), rounds=20)
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(network.owners[faulty], 3)
+        spoil(network.owners[faulty], fault)
+        await end(network.owners)
+        for owner in network.owners:
+            assert max(row["round"] for row in owner.rows if row["mixed"]) >= 18
+
+
 async def test_a_tie_blames_neither_side(peers):
     network = Network(lines_of("ab"), rounds=10)
     async with peers() as start:

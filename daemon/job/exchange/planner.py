@@ -565,9 +565,13 @@ class Planner:
             local.progress.waits.wait_for((), trio.current_time())  # clears the status
 
     def _without_note(self, peers: Collection[str]) -> list[str]:
-        """Return the peers whose conditions for this exchange may still come."""
+        """Return the peers whose conditions for this exchange may still come. One that misleads
+        sends none: it stays in its history until this peer has gone on without it."""
         notes = self._notes
-        possible = [peer for peer in peers if peer not in notes.impossible]
+        misleads = self._driver.machine.neighbours.misleads
+        possible = [
+            peer for peer in peers if peer not in notes.impossible and not misleads(short(peer))
+        ]
         return [peer for peer in possible if notes.exchange_of(peer) < self.exchange_round]
 
     def _states_in(self, notes: dict[str, Conditions]) -> dict[str, MemberState]:

@@ -333,7 +333,15 @@ def test_a_member_that_all_neighbours_have_misled_leaves_the_history(play):
     play.answer(events.Left)
 
 
-@pytest.mark.parametrize("reason", ["in step", "new link"])
+def test_a_member_without_a_history_does_not_join_a_neighbour_that_has_misled(play):
+    play.tell(b=None, c=Status("wrong", True, 2, outlook=10**6))
+    play.train()
+    download(play, play.head)
+    play.wait(2 * MAX_RETRY_S)
+    assert not play.machine.neighbours.to_join(after_round=0)
+
+
+@pytest.mark.parametrize("reason", ["in step", "no history", "new link"])
 def test_a_neighbour_that_has_misled_gets_another_chance(play, reason):
     better = status_at(play.foreign(training=10**6))
     play.tell(c=better)
@@ -341,6 +349,6 @@ def test_a_neighbour_that_has_misled_gets_another_chance(play, reason):
     download(play, play.head)
     play.encode()
     play.wait(MAX_RETRY_S)
-    play.tell(c=status_at(play.head) if reason == "in step" else None)
+    play.tell(c={"in step": status_at(play.head), "no history": Status(), "new link": None}[reason])
     play.tell(c=better)
     assert [fetch.peer for fetch in play.wanted(STATE)] == ["c"]
