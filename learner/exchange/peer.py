@@ -83,24 +83,21 @@ class GossipExchange:
         self._command = RunLocal(0)  # of the current round
         self._unencoded: Vector | None = None  # a planned round's message, until `encode`
         self._sent: Sent | None = None  # until the round is mixed
+        self._is_unmixed = False  # whether the model may have steps that no partner has mixed yet
         self._is_last = False  # whether this round's message is the last of a run with a plan
 
     @property
     def weights_before_turn(self) -> Tensor | None:
-        """The weights after the last exchange, float32 [1, k], while a planned turn is not mixed
-        yet; otherwise None. A joining peer must get these, or the mean would count this turn's
-        steps twice."""
-        is_unmixed = self._unencoded is not None or self._sent is not None
-        return (
-            self._algorithm.memory.get(START)
-            if is_unmixed and self._command.turn.is_planned
-            else None
-        )
+        """The weights after the last exchange, float32 [1, k], while a turn is not mixed yet. A
+        joining peer must get these, or the mean would count this turn's steps twice. None at other
+        times, and if they are not kept: only `scaffold` and a joint model keep them."""
+        return self._algorithm.memory.get(START) if self._is_unmixed else None
 
     def forget(self) -> None:
         """Drop the round's message, because the round is complete or begins anew."""
         self._unencoded = None
         self._sent = None
+        self._is_unmixed = False
         self.sliced.on_turn(None)
 
     def on_model_replaced(self) -> None:
@@ -147,6 +144,7 @@ class GossipExchange:
         """Keep the message for `apply`, and return its bytes. With a plan or in an async job, they
         are empty."""
         self._command = command
+        self._is_unmixed = bool(steps) or command.turn.is_planned  # a merge takes no steps
         if command.turn.is_planned:
             self._unencoded = message
             self.sliced.on_turn(first_row(message) if steps else None)

@@ -428,8 +428,6 @@ class Session:
     def snapshot(self, command: messages.Snapshot, payload: Received) -> Answer:
         """Return the current model, for example for a peer that joins."""
         self._run_data.write()  # other processes evaluate this model on the same split
-        # With a plan, leave out local steps that are not mixed yet. If a joining peer started with
-        # them, the average would count them twice.
         weights = None if self._gossip is None else self._gossip.weights_before_turn
         return self._joining.snapshot(command, weights)
 

@@ -66,8 +66,8 @@ class Joining:
     ) -> tuple[messages.SnapshotTaken, memoryview]:
         """Return the model, one fragment of it, or with `command.sent` its public copy.
 
-        With a plan, `weights` has the exchanged parameters as they were before this turn, without
-        buffers. They are sent in place of the current ones, whose last steps are not mixed yet.
+        `weights` has the exchanged parameters as they were before this turn, without buffers. They
+        are sent in place of the current ones, whose last steps are not mixed yet.
         """
         model = self._model
         x = model.trainer.x

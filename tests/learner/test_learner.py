@@ -240,6 +240,16 @@ def test_bootstrap_starts_from_the_weighted_average_at_its_round(ready, small_jo
     assert mix(joiner, 1, 1.0, [], torch.empty(0, 1)).kind == "job"
 
 
+@pytest.mark.quick
+def test_a_donor_leaves_out_the_steps_that_it_has_not_mixed_yet(ready, small_job):
+    donor = ready(with_algorithm("scaffold", small_job))
+    before = model_of(donor)
+    sent = local(donor, 1)
+    assert torch.equal(model_of(donor), before)
+    mix(donor, 1, 1.0, [], torch.empty(0, len(sent)))
+    assert not torch.equal(model_of(donor), before)
+
+
 @pytest.mark.parametrize(
     ("weights", "poison", "kind"),
     [
@@ -525,7 +535,8 @@ def test_a_resumed_algorithm_has_its_state(ready, configure, small_job, name, be
     assert isinstance(saved, messages.CheckpointSaved), saved
     resumed = Learner()
     assert ask(resumed, configure(with_algorithm(name, small_job), resume=True))[0].round == 3
-    assert torch.equal(model_of(resumed), model_of(straight))
+    # A snapshot may leave out the steps that are not mixed yet.
+    assert torch.equal(resumed._session._trainer.x, straight._session._trainer.x)
     for learner in (straight, resumed):
         sent = local(learner, 4)
         assert isinstance(mix(learner, 4, 0.5, [0.5], sent[None]), messages.Mixed)
