@@ -488,7 +488,7 @@ class Machine:
         elif self._has_to_reduce(exchange):
             if self._has_all_changes(exchange, survey, now):
                 self._reduce(phase)
-        elif exchange.absences.have_lasted(missing, GRACE_S, now):
+        elif self._may_skip(exchange, missing, now):
             self._commit(phase, skipped=missing)
 
     def _contribute(self, phase: Deciding) -> None:
@@ -513,6 +513,12 @@ class Machine:
         ]
         patience_s = neighbours.observed.patience_s
         return bool(may_return) and not exchange.absences.have_lasted([ALONE], patience_s, now)
+
+    def _may_skip(self, exchange: Exchange, missing: Collection[int], now: float) -> bool:
+        """An entry without results ends the history, and so would waste a running download."""
+        if not exchange.results and self.neighbours.is_any_downloading:
+            return False
+        return exchange.absences.have_lasted(missing, GRACE_S, now)
 
     def _has_to_reduce(self, exchange: Exchange) -> bool:
         reducers = exchange.head.reducers

@@ -73,6 +73,11 @@ class Neighbours:
         """The working neighbours, unless they mislead or their transfers have just failed."""
         return self.observed.working.difference(self._misleading, self._failed_until)
 
+    @property
+    def is_any_downloading(self) -> bool:
+        """Whether a usable neighbour fetches a joint state."""
+        return any(self.statuses[peer].is_downloading for peer in self.usable)
+
     def can_give(self, peer: str) -> bool:
         """Whether a neighbour may be asked for a result. It need not be working for that."""
         return peer in self.statuses and peer not in self._failed_until

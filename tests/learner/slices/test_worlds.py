@@ -35,6 +35,11 @@ def test_a_member_that_changes_its_history_twice_in_a_turn_is_not_counted_withou
     check(3, [881667911196])
 
 
+@pytest.mark.quick
+def test_a_history_without_reducers_does_not_end_during_a_download():
+    check(3, [5000512])
+
+
 @pytest.mark.gate
 @pytest.mark.parametrize(("owners", "count"), [(2, 100), (3, 100), (4, 60), (9, 12), (32, 1)])
 def test_fixed_histories_heal(owners, count):
