@@ -18,6 +18,7 @@ import threading
 from typing import NoReturn, Protocol
 
 from gossipd.script.processes.preemption import MARKER
+from gossipd.script.processes.ranks import end_groups
 from gossipd.script.terminal import say
 
 INTERRUPTED = (
@@ -90,6 +91,9 @@ def _note_exit(status: object = None, /) -> NoReturn:
     global _has_failed
     _has_failed = status not in (None, 0)
     _original_exit(status)  # type: ignore[arg-type]
+
+
+atexit.register(end_groups)  # before `end_all`, so that it runs after that
 
 
 @atexit.register

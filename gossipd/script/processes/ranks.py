@@ -5,7 +5,7 @@ Rules kept here:
   collective operations in the same order;
 - these broadcasts use gossipd's own gloo process group with a timeout of a year, because a peer may
   wait for hours. Tensors on the CPU use it too, because NCCL accepts no CPU tensors. All `Peer`
-  objects of a process share it, and it ends with the script's default process group;
+  objects of a process share it, and it ends with the script's default process group, or at exit;
 - messages are pickled here, because PyTorch's collectives for objects need numpy, which a script
   may lack. They pass only between the script's own processes;
 - to load weights, every process receives each whole tensor, and cuts out its own shard
@@ -17,10 +17,12 @@ Rules kept here:
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import inspect
 import itertools
 import math
+import os
 import pickle
 import sys
 import weakref
@@ -45,6 +47,18 @@ SPLIT_MODEL = (
 # gossipd's process group, by the script's default group. Both references are weak, so that
 # `destroy_process_group` frees the groups. Until then, torch keeps them alive.
 _groups: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_groups.clear)  # a child lacks their threads
+
+
+def end_groups() -> None:
+    """End gossipd's process groups, and so their threads. A thread that frees its last tensors
+    while Python shuts down would abort the process."""
+    for reference in list(_groups.values()):
+        if (group := reference()) is not None:
+            with contextlib.suppress(ValueError):  # the script has ended all groups
+                sys.modules["torch"].distributed.destroy_process_group(group)
+    _groups.clear()
 
 
 class Ranks:
@@ -118,9 +132,14 @@ class DistributedRanks(Ranks):
         world = distributed.group.WORLD
         if world not in _groups:
             _groups[world] = weakref.ref(distributed.new_group(backend="gloo", timeout=FOREVER))
-        self._group = _groups[world]()
+        self._group_reference = _groups[world]
         self.is_first = is_first_process()
         self.count = distributed.get_world_size()
+
+    @property
+    def _group(self) -> Any:
+        """gossipd's process group. A strong reference would keep its threads after its end."""
+        return self._group_reference()
 
     def share(self, message: Any) -> Any:
         data = pickle.dumps(message) if self.is_first else b""

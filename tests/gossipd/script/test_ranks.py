@@ -54,6 +54,26 @@ def test_all_peers_share_one_group_which_ends_with_the_default_one():
         assert group() is None
 
 
+EXITING = """
+import atexit, weakref
+from torch import distributed
+atexit.register(lambda: print("at exit:", group()))
+import gossipd.script.processes.process_peers
+from gossipd.script.processes.ranks import DistributedRanks
+distributed.init_process_group("gloo", store=distributed.HashStore(), rank=0, world_size=1)
+ranks = DistributedRanks()
+group = weakref.ref(ranks._group)
+ranks.share("last")
+"""
+
+
+@pytest.mark.parametrize("ending", ["", "distributed.destroy_process_group()"])
+@pytest.mark.posix("PyTorch has no HashStore on Windows")
+def test_the_group_has_ended_before_python_shuts_down(ending):
+    command = [sys.executable, "-c", EXITING + ending]
+    assert subprocess.check_output(command, text=True).endswith("at exit: None\n")
+
+
 @pytest.mark.usefixtures("ranks")
 @pytest.mark.posix("PyTorch has no HashStore on Windows")
 def test_a_single_process_may_shard_its_model():
