@@ -119,6 +119,10 @@ def next_head(terms: Terms, entry: Entry, *, state: str) -> Head:
             reach[member.name] = member.reach
             if member.rate:
                 measured[member.name].append(member.rate)
+    # A member tells its reach with its change. A reducer may have reached a latecomer after that.
+    for number, result in entry.results.items():
+        if (reducer := last.reducers[number]) in reach:
+            reach[reducer] = max(reach[reducer], len(result.header.contributors) - 1)
     # One reducer's slow line makes all senders look slow, so take the median.
     rates = {member: float(median_high(values)) for member, values in measured.items()}
     report = report_in(entry)
