@@ -156,7 +156,11 @@ def test_an_owner_that_is_killed_under_a_plan_returns_to_the_same_choice(owners)
     assert carol.process.wait(LIMIT_S) == -signal.SIGKILL
     wait_until(lambda: alice.call("train.status")["round"] >= 21, LIMIT_S, "round 21")
     carol = owners.start("carol")
-    wait_until(lambda: carol.call("train.status")["state"] == "bootstrapping", LIMIT_S, "carol")
+
+    def has_asked_for_a_model():  # the state may last too short for a poll to see it
+        return any(row["data"]["state"] == "bootstrapping" for row in carol.events("train.state"))
+
+    wait_until(has_asked_for_a_model, LIMIT_S, "carol")
     hold.unlink()
     choices = [(owners.loaded(name)["round"], owners.loaded(name)["owners"]) for name in RECORDS]
     assert choices == [(choices[0][0], [*RECORDS])] * 3
