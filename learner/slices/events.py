@@ -55,7 +55,7 @@ class Observed:
     working: frozenset[str]  # those of them that will take their next step
     # True while no round may go on without the absent members, as in a pause of the whole job.
     is_held: bool = False
-    patience_s: float = 0.0  # how long this peer waits alone before it leaves the history
+    patience_s: float = 0.0  # how long this peer waits for others before it gives up a history
 
 
 @dataclass(frozen=True, slots=True)

@@ -515,10 +515,12 @@ class Machine:
         return bool(may_return) and not exchange.absences.have_lasted([ALONE], patience_s, now)
 
     def _may_skip(self, exchange: Exchange, missing: Collection[int], now: float) -> bool:
-        """An entry without results ends the history, and so would waste a running download."""
+        """An entry without results ends the history, and so would waste a running download. That
+        gets as much patience as a member that is absent."""
+        wait_s = GRACE_S
         if not exchange.results and self.neighbours.is_any_downloading:
-            return False
-        return exchange.absences.have_lasted(missing, GRACE_S, now)
+            wait_s = max(wait_s, self.neighbours.observed.patience_s)
+        return exchange.absences.have_lasted(missing, wait_s, now)
 
     def _has_to_reduce(self, exchange: Exchange) -> bool:
         reducers = exchange.head.reducers
