@@ -14,7 +14,7 @@ from functools import cached_property
 import torch
 from torch import Tensor
 
-from learner.algorithms.base import Algorithm
+from learner.algorithms.base import Algorithm, is_built_in
 from learner.algorithms.joint import LAST_TRACKER, START, JointMean, digest_of, joint_round_of
 from learner.algorithms.scaffold import without
 from learner.errors import LearnerError
@@ -47,8 +47,6 @@ class JointModel:
         # The cached digest, and the joint weights for which it was computed.
         self._digest = ""
         self._weights_of_digest: Tensor | None = None
-        # Whether `drop` must remove START. `scaffold`'s plain rounds use that name too.
-        self._has_start = False
         self.on_model_replaced()
 
     @cached_property
@@ -56,8 +54,8 @@ class JointModel:
         return MessageCode(self.arithmetic)
 
     def on_model_replaced(self) -> None:
-        """Begin again with a new model. This leaves the memory, and so `_has_start`, alone: the
-        caller has cleared the memory, or has restored it from a checkpoint.
+        """Begin again with a new model. This leaves the memory alone: the caller has cleared it,
+        or has restored it from a checkpoint.
         """
         self._is_model_new = True
         self._may_be_shared = False
@@ -73,18 +71,16 @@ class JointModel:
     def _ensure_start(self) -> None:
         """Let the current weights stand in for a missing joint model."""
         algorithm = self._algorithm
-        self._has_start = True
         self._may_be_shared = True
         if START not in algorithm.memory:
             start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._weight_count]
             algorithm.memory = algorithm.memory | {START: start}
 
     def drop(self) -> None:
-        """Drop the joint model, because the model has changed outside the joint rounds."""
-        if self._has_start:
-            self._algorithm.memory = without(self._algorithm.memory, START, REMAINDER)
-        self._algorithm.memory = without(self._algorithm.memory, LAST_TRACKER)
-        self._has_start = False
+        """Drop the joint model, because a round has ended without it."""
+        algorithm = self._algorithm
+        if is_built_in(algorithm):  # a user's class has no joint model, and may use these names
+            algorithm.memory = without(algorithm.memory, START, REMAINDER, LAST_TRACKER)
         self._may_be_shared = False
         self._weights_of_digest = None
 
@@ -107,7 +103,6 @@ class JointModel:
             self._algorithm.memory = without(self._algorithm.memory, LAST_TRACKER)
             self.arithmetic.apply_joint(mean, round)
         self._weights_of_digest = None
-        self._has_start = True
         self._may_be_shared = is_joint
         self._algorithm.memory = without(self._algorithm.memory, REMAINDER)
         if is_joint and remainder is not None:
@@ -142,7 +137,6 @@ class JointModel:
             return
         state = joint_state.decode(data, weight_count=self._weight_count, digest=digest)
         self.arithmetic.use_state(state)
-        self._has_start = True
         self._may_be_shared = True
 
     @property

@@ -20,7 +20,7 @@ from torch import Tensor
 
 from learner.aggregation.pieces import Vector, dense, first_row
 from learner.algorithms import round_of
-from learner.algorithms.base import Algorithm
+from learner.algorithms.base import Algorithm, is_built_in
 from learner.algorithms.joint import START
 from learner.algorithms.scaffold import use_damping
 from learner.attacks.live_attacker import Attacker
@@ -91,7 +91,8 @@ class GossipExchange:
         """The weights after the last exchange, float32 [1, k], while a turn is not mixed yet. A
         joining peer must get these, or the mean would count this turn's steps twice. None at other
         times, and if they are not kept: only `scaffold` and a joint model keep them."""
-        return self._algorithm.memory.get(START) if self._is_unmixed else None
+        algorithm = self._algorithm
+        return algorithm.memory.get(START) if self._is_unmixed and is_built_in(algorithm) else None
 
     def forget(self) -> None:
         """Drop the round's message, because the round is complete or begins anew."""
@@ -113,6 +114,7 @@ class GossipExchange:
         # its run before that message.
         if isinstance(command, OfferMerge):
             self.neighbours.clear()
+            self._is_unmixed = False  # the merge mixes the last steps too
         return nullcontext()
 
     def state(self) -> State:
@@ -144,7 +146,7 @@ class GossipExchange:
         """Keep the message for `apply`, and return its bytes. With a plan or in an async job, they
         are empty."""
         self._command = command
-        self._is_unmixed = bool(steps) or command.turn.is_planned  # a merge takes no steps
+        self._is_unmixed = bool(steps) or command.turn.is_planned
         if command.turn.is_planned:
             self._unencoded = message
             self.sliced.on_turn(first_row(message) if steps else None)

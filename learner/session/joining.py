@@ -74,7 +74,7 @@ class Joining:
         if weights is not None:
             ranges = model.algorithm.exchanged_ranges
             trained = tuple(part for part in ranges if part.start < model.layout.trained)
-            x = fragments.replaced(x, trained, weights)
+            x = fragments.replaced(x.cpu(), trained, weights)  # spares the GPU's memory
         if command.sent:
             if self._copies is None:
                 raise LearnerError("job", "neighbours hold no copies in this job")

@@ -13,6 +13,7 @@ from learner import algorithms
 from learner.data import dataset as data
 from learner.data import partition
 from learner.job.algorithms import TRAITS
+from learner.job.plans import Turn
 from learner.job.settings import (
     ALGORITHMS,
     Algorithm,
@@ -248,6 +249,42 @@ def test_a_donor_leaves_out_the_steps_that_it_has_not_mixed_yet(ready, small_job
     assert torch.equal(model_of(donor), before)
     mix(donor, 1, 1.0, [], torch.empty(0, len(sent)))
     assert not torch.equal(model_of(donor), before)
+
+
+@pytest.mark.quick
+def test_a_donor_gives_its_merged_model_although_it_has_not_mixed_its_round(ready, small_job):
+    donor = ready(with_algorithm("scaffold", small_job))
+    local(donor, 1)
+    offered = ask(donor, messages.OfferMerge(1))[1]
+    ask(donor, messages.Merge(1, 0.5, (0.5,), senders=("b",)), raw(3 * offered))
+    torch.testing.assert_close(model_of(donor), 2 * offered[: len(model_of(donor))])
+
+
+@pytest.mark.quick
+def test_a_checkpoints_joint_model_ends_with_the_first_plain_round(ready, configure, small_job):
+    job = with_algorithm("dpsgd", small_job)
+    planned = ready(job)
+    ask(planned, messages.RunLocal(1, turn=Turn()))
+    ask(planned, messages.SaveCheckpoint())
+    donor = Learner()
+    ask(donor, configure(job, resume=True))
+    assert "start" in donor._session._algorithm.memory
+    run_rounds([donor], [1])
+    assert "start" not in donor._session._algorithm.memory
+    sent = local(donor, 2)
+    assert torch.equal(model_of(donor), sent)
+
+
+@pytest.mark.quick
+def test_a_users_algorithm_may_keep_anything_under_the_name_start(ready, small_job):
+    donor = ready(with_algorithm("dpsgd", small_job))
+    algorithm = donor._session._algorithm
+    algorithm.__class__ = type("Own", (type(algorithm),), {"__module__": "own"})
+    algorithm.memory = {"start": torch.zeros(1, 1)}
+    sent = local(donor, 1)
+    assert torch.equal(model_of(donor), sent)
+    mix(donor, 1, 1.0, [], torch.empty(0))
+    assert "start" in algorithm.memory
 
 
 @pytest.mark.parametrize(
