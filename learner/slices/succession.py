@@ -119,10 +119,6 @@ def next_head(terms: Terms, entry: Entry, *, state: str) -> Head:
             reach[member.name] = member.reach
             if member.rate:
                 measured[member.name].append(member.rate)
-    # A member tells its reach with its change. A reducer may have reached a latecomer after that.
-    for number, result in entry.results.items():
-        if (reducer := last.reducers[number]) in reach:
-            reach[reducer] = max(reach[reducer], len(result.header.contributors) - 1)
     # One reducer's slow line makes all senders look slow, so take the median.
     rates = {member: float(median_high(values)) for member, values in measured.items()}
     report = report_in(entry)
@@ -168,10 +164,11 @@ def _candidates(entry: Entry, reach: Mapping[str, int]) -> Mapping[str, int]:
     """Return the contributors that may reduce: those that were members before too, and have not
     just failed as reducers. So a member that comes and goes costs no slice."""
     failed = {entry.head.reducers[number] for number in entry.step.skipped}
-    steady = {member for member in reach if member in entry.head.members} - failed
-    # Only a member that reaches as many as the best-linked one can count all changes.
-    best_reach = max(reach.values())
-    return {member: best_reach for member in steady if reach[member] == best_reach} or reach
+    stayed = reach.keys() & entry.head.members.keys()
+    # Only a member that reaches as many as the best-linked one can count all changes. But some
+    # have told their reach before a new member came, so none has to reach more than the old ones.
+    needed = min(max(reach.values()), len(stayed) - 1)
+    return {member: needed for member in stayed - failed if reach[member] >= needed} or reach
 
 
 def _assign(

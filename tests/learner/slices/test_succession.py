@@ -53,13 +53,8 @@ def entry_of(head, names=None, *, lines=(), reach=(), report=REPORT, skipped=())
     lines = dict.fromkeys(names, LINE) | dict(lines)
     reach = dict.fromkeys(names, others) | dict(reach)
     contributors = tuple(Contributor(name, 1, reach[name], lines[name] // others) for name in names)
-    results = {}
-    for number, reducer in enumerate(head.reducers):
-        reached = contributors
-        if reach.get(reducer, others) < others:  # it reaches only the members that follow it
-            reached = (contributors * 2)[names.index(reducer) :][: 1 + reach[reducer]]
-        results[number] = Result(ResultHeader(reached, report, b""), b"mean")
-    return Entry(head, results).without(skipped)
+    result = Result(ResultHeader(contributors, report, b""), b"mean")
+    return Entry(head, dict.fromkeys(range(len(head.reducers)), result)).without(skipped)
 
 
 def after(entry, state="next"):
@@ -119,16 +114,16 @@ def test_slow_badly_linked_failed_and_new_members_reduce_nothing(options, reduce
     assert head.slowest == ("d" if "lines" in options else "")
 
 
-def test_a_new_member_reduces_if_only_it_reaches_all_others():
-    entry = entry_of(head_of("abcd"), "abcde", reach=dict.fromkeys("abcd", 3))
-    assert after(entry).reducers == ("e",)
+def test_a_new_member_reduces_after_its_second_exchange_if_only_it_reaches_all_others():
+    reach = dict.fromkeys("abcd", 3)
+    head = after(entry_of(head_of("abcd"), "abcde", reach=reach))
+    assert after(entry_of(head, reach=reach)).reducers == ("e",)
 
 
-def test_a_latecomer_does_not_seem_better_linked_than_the_reducers_that_it_has_reached():
-    head = head_of("ab")
-    contributors = Contributor("a", 1, 1, 0), Contributor("b", 1, 1, 0), Contributor("c", 1, 2, 0)
-    result = Result(ResultHeader(contributors, REPORT, b""), b"mean")
-    assert after(Entry(head, {0: result, 1: result})).reducers == ("a", "b")
+@pytest.mark.parametrize("early", ["a", "ab", "abc", "abcd"])
+def test_the_reducers_stay_whoever_has_told_its_reach_before_a_latecomer_came(early):
+    entry = entry_of(head_of("abc"), "abcd", reach=dict.fromkeys(early, 2))
+    assert after(entry).reducers == tuple("abc")
 
 
 def test_a_founder_whose_line_is_not_measured_gets_the_usual_slice_and_bits():
