@@ -518,7 +518,7 @@ class Machine:
         """An entry without results ends the history, and so would waste a running download. That
         gets as much patience as a member that is absent."""
         wait_s = GRACE_S
-        if not exchange.results and self.neighbours.is_any_downloading:
+        if not exchange.results and self.neighbours.is_any_coming(exchange.head):
             wait_s = max(wait_s, self.neighbours.observed.patience_s)
         return exchange.absences.have_lasted(missing, wait_s, now)
 

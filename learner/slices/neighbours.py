@@ -73,10 +73,10 @@ class Neighbours:
         """The working neighbours, unless they mislead or their transfers have just failed."""
         return self.observed.working.difference(self._misleading, self._failed_until)
 
-    @property
-    def is_any_downloading(self) -> bool:
-        """Whether a usable neighbour fetches a joint state."""
-        return any(self.statuses[peer].is_downloading for peer in self.usable)
+    def is_any_coming(self, head: Head) -> bool:
+        """Whether a usable neighbour fetches a joint state, and not in order to leave `head`."""
+        statuses = (self.statuses[peer] for peer in self.usable)
+        return any(status.is_downloading and status.head != head.digest for status in statuses)
 
     def can_give(self, peer: str) -> bool:
         """Whether a neighbour may be asked for a result. It need not be working for that."""

@@ -172,15 +172,21 @@ def test_a_slice_is_not_skipped_at_once_when_its_reducer_is_lost_later(play):
     assert play.commit().step.skipped == {2}
 
 
-@pytest.mark.parametrize(("is_downloading", "wait_s"), [(False, GRACE_S), (True, PATIENCE_S)])
-def test_a_download_delays_the_end_of_a_history_but_not_for_ever(play, is_downloading, wait_s):
+@pytest.mark.parametrize(
+    ("other", "wait_s"), [("outside", GRACE_S), ("leaves", GRACE_S), ("comes", PATIENCE_S)]
+)
+def test_a_download_delays_the_end_of_a_history_but_not_for_ever(play, other, wait_s):
     head = play.foreign(training=10**6)
     play.tell(b=status_at(head))
     play.train()
     download(play, head)
     play.answer(events.Take, events.Taken(is_valid=True))  # so `a` cannot reduce its slice
-    stuck = status_at(head, unreached=frozenset(range(3)))
-    play.tell(b=stuck, c=Status(is_downloading=is_downloading))
+    statuses = {
+        "outside": OUTSIDE,
+        "leaves": status_at(head, is_downloading=True),
+        "comes": Status(is_downloading=True),
+    }
+    play.tell(b=status_at(head, unreached=frozenset(range(3))), c=statuses[other])
     play.wait(wait_s - 0.1)
     assert play.work is None
     play.wait(0.1)
