@@ -33,7 +33,7 @@ from learner.script.trainer import ScriptTrainer
 from learner.session.local_model import take_steps
 from learner.slices import commands, events
 from learner.slices.history import Head, Report
-from learner.slices.machine import Outside, Resting, Training
+from learner.slices.phases import Outside, Resting, Training
 from learner.slices.succession import Terms, first_head
 
 

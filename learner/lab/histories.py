@@ -20,7 +20,8 @@ from learner.protocol.slices import (
 from learner.slices import codec, commands, events
 from learner.slices.events import CHANGE, RESULT, Fetch, JointState
 from learner.slices.history import Change, Head, Result
-from learner.slices.machine import GRACE_S, Gathering, Machine
+from learner.slices.machine import GRACE_S, Machine
+from learner.slices.phases import Gathering
 from learner.slices.succession import Terms, founded
 
 # The machine's clock. A round has time for the grace of a member, and then for that of a slice.

@@ -30,15 +30,8 @@ from learner.protocol.messages import LocalDone, Mixed
 from learner.protocol.slices import FoundHistory, JointStateMoved, SliceReduced, SlicesEncoded
 from learner.slices import commands, events
 from learner.slices.history import Change, Entry, Head, Report
-from learner.slices.machine import (
-    GRACE_S,
-    Downloading,
-    Gathering,
-    Outside,
-    Resting,
-    Taking,
-    Training,
-)
+from learner.slices.machine import GRACE_S
+from learner.slices.phases import Downloading, Gathering, Outside, Resting, Taking, Training
 from learner.slices.succession import founded, report_in
 from overlay.identity.ids import short
 

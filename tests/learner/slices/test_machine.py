@@ -10,7 +10,8 @@ from learner.slices import codec, commands, events
 from learner.slices.events import CHANGE, RESULT, STATE
 from learner.slices.history import OUTSIDE, Change, ChangeHeader, Report, Status
 from learner.slices.kept_entries import ENTRIES_FOR_ABSENT
-from learner.slices.machine import GRACE_S, MAX_RESULTS_AT_ONCE, Machine, Outside
+from learner.slices.machine import GRACE_S, MAX_RESULTS_AT_ONCE, Machine
+from learner.slices.phases import Outside
 from tests.learner.slices.play import (
     PATIENCE_S,
     Play,

@@ -16,7 +16,8 @@ from learner.job.reading import job_from_table
 from learner.slices import commands, events
 from learner.slices.events import CHANGE, RESULT, Fetch, JointState
 from learner.slices.history import MAX_PARTS, MIN_PART_WEIGHTS, OUTSIDE, Report, digest_of
-from learner.slices.machine import Machine, Outside, Resting
+from learner.slices.machine import Machine
+from learner.slices.phases import Outside, Resting
 from learner.slices.succession import Terms, first_head, founded
 
 TURN_S = 4.0
