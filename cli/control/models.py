@@ -57,6 +57,10 @@ LOAD_SCRIPT_MODEL = (
 )
 FROZEN = "It lacks frozen and personal weights; if there are any, add strict=False"
 LOAD_MODEL = "import gossipd; model = gossipd.load({file!r})"
+NOT_EVALUATED = (
+    "Nothing was evaluated: that needs held-out records, or a running script with `evaluate`."
+    " gossipctl job runs has the last scores"
+)
 
 
 def add_commands(commands: Commands) -> None:
@@ -140,7 +144,8 @@ def evaluated(answer: ModelEvaluation) -> str:
     last: Mapping[str, Any] = answer.get("last") or {}  # older daemons lack it
     figures = {**last.get("figures", {}), **answer.get("figures", {})}
     if not figures:
-        return lines
+        has_score = answer.get("accuracy") is not None or answer.get("test_loss") is not None
+        return lines if has_score else f"{lines}\n\n{NOT_EVALUATED}"
     columns = {"MODEL": figures}
     if last.get("constant"):
         columns["CONSTANT ANSWER"] = last["constant"]
