@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import fmean
+from statistics import fmean, median
 
 import numpy
 
@@ -29,6 +29,9 @@ class Exchange:
     """One owner's mean exchange, with the checkpoints that fell into the measured time."""
 
     cpu_s: dict[str, float]  # by process
+    # Of all processes. The median has no checkpoint, whose CPU time is mostly the kernel's for
+    # fresh pages, and varies severalfold in a virtual machine.
+    median_cpu_s: float
     steps_s: float  # of its turn
     wait_s: float
     bits: float
@@ -85,11 +88,11 @@ def _exchange_of(owner: Owner, seen_at: Iterable[float]) -> Exchange:
     result = json.loads(owner.result.read_text())
     owner.subtract_script(result["status"])
     totals = numpy.array(result["totals"][WARM_UP - 1 :])
-    wall_s, script_s, steps_s = numpy.diff(totals, axis=0).mean(0)
+    wall_s, script_s, steps_s = numpy.diff(totals, axis=0).T  # of each exchange
     cpu_s = {"script": script_s}
     for name in ("learner", "daemon"):
         samples = [sample[name] for sample in owner.cpu_s]
-        cpu_s[name] = numpy.diff(numpy.interp(totals[:, 0], owner.clock_s, samples)).mean()
+        cpu_s[name] = numpy.diff(numpy.interp(totals[:, 0], owner.clock_s, samples))
     history = owner.peer.call("metrics.get", limit=1000)["history"]
     rows = [row for row in history if "exchange_round" not in row][WARM_UP:][: len(totals) - 1]
     if not all(row["mixed"] and row.get("plan", {}).get("bits") for row in rows):
@@ -97,5 +100,11 @@ def _exchange_of(owner: Owner, seen_at: Iterable[float]) -> Exchange:
     bits = fmean(row["plan"]["bits"] for row in rows)
     checkpoints = sum(totals[0, 0] < at <= totals[-1, 0] for at in seen_at)
     return Exchange(
-        cpu_s, steps_s, wall_s - steps_s, bits, checkpoints, sum(owner.peak_mb.values())
+        cpu_s={name: fmean(seconds) for name, seconds in cpu_s.items()},
+        median_cpu_s=median(map(sum, zip(*cpu_s.values(), strict=True))),
+        steps_s=fmean(steps_s),
+        wait_s=fmean(wall_s - steps_s),
+        bits=bits,
+        checkpoints=checkpoints,
+        memory_mb=sum(owner.peak_mb.values()),
     )
