@@ -51,16 +51,6 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_groups.clear)  # a child lacks their threads
 
 
-def _own_group() -> Any:
-    """Return gossipd's process group. A script's exit handler that runs after `end_groups` gets a
-    new one. Keep no reference to it, because that would keep its threads after its end."""
-    distributed = sys.modules["torch"].distributed
-    world = distributed.group.WORLD
-    if world not in _groups:
-        _groups[world] = weakref.ref(distributed.new_group(backend="gloo", timeout=FOREVER))
-    return _groups[world]()
-
-
 def end_groups() -> None:
     """End gossipd's process groups, and so their threads. A thread that frees its last tensors
     while Python shuts down would abort the process."""
@@ -139,9 +129,19 @@ class DistributedRanks(Ranks):
         from torch import distributed
 
         self._distributed = distributed
-        _own_group()  # all processes are here now, and must make it together
+        world = distributed.group.WORLD
+        if world not in _groups:
+            _groups[world] = weakref.ref(distributed.new_group(backend="gloo", timeout=FOREVER))
+        self._group_reference = _groups[world]
         self.is_first = is_first_process()
         self.count = distributed.get_world_size()
+
+    @property
+    def _group(self) -> Any:
+        """gossipd's process group. A strong reference would keep its threads after its end. A later
+        exit handler gets None, the default group: a new one would wait for processes that are gone.
+        """
+        return self._group_reference()
 
     def share(self, message: Any) -> Any:
         data = pickle.dumps(message) if self.is_first else b""
@@ -195,15 +195,15 @@ class DistributedRanks(Ranks):
     def _all_gather(self, answer: T) -> list[T]:
         data = pickle.dumps(answer)
         size = _size_of(data)
-        self._distributed.all_reduce(size, self._distributed.ReduceOp.MAX, group=_own_group())
+        self._distributed.all_reduce(size, self._distributed.ReduceOp.MAX, group=self._group)
         _, own = _padded(data, int(size))
         answers = [_padded(b"", int(size)) for _ in range(self.count)]
-        self._distributed.all_gather([values for _, values in answers], own, group=_own_group())
+        self._distributed.all_gather([values for _, values in answers], own, group=self._group)
         return [pickle.loads(buffer) for buffer, _ in answers]  # pickle ignores the padding
 
     def _group_for(self, tensor: torch.Tensor) -> Any:
         """Return gossipd's gloo group for a CPU tensor, and else None: the default group."""
-        return _own_group() if tensor.is_cpu else None
+        return self._group if tensor.is_cpu else None
 
 
 def _size_of(data: bytes) -> torch.Tensor:

@@ -11,7 +11,7 @@ from torch import distributed, nn
 from torch.distributed.fsdp import FullyShardedDataParallel
 
 from gossipd.script.model.weights import weights_of
-from gossipd.script.processes.ranks import DistributedRanks, Ranks, _own_group, end_groups
+from gossipd.script.processes.ranks import DistributedRanks, Ranks
 from gossipd.script.protocol import Refused
 
 
@@ -47,20 +47,11 @@ def test_all_peers_share_one_group_which_ends_with_the_default_one():
     for _ in range(2):
         distributed.init_process_group("gloo", store=distributed.HashStore(), rank=0, world_size=1)
         try:
-            DistributedRanks()
-            group = weakref.ref(_own_group())
-            DistributedRanks()
-            assert _own_group() is group()
+            group = weakref.ref(DistributedRanks()._group)
+            assert DistributedRanks()._group is group()
         finally:
             distributed.destroy_process_group()
         assert group() is None
-
-
-@pytest.mark.posix("PyTorch has no HashStore on Windows")
-def test_a_late_exit_handler_does_not_get_the_default_group_which_may_be_nccl(ranks):
-    end_groups()
-    assert ranks.share("late") == "late"
-    assert ranks._group_for(torch.zeros(1)) not in (None, distributed.group.WORLD)
 
 
 EXITING = """
@@ -68,10 +59,10 @@ import atexit, weakref
 from torch import distributed
 atexit.register(lambda: print("at exit:", group()))
 import gossipd.script.processes.process_peers
-from gossipd.script.processes.ranks import DistributedRanks, _own_group
+from gossipd.script.processes.ranks import DistributedRanks
 distributed.init_process_group("gloo", store=distributed.HashStore(), rank=0, world_size=1)
 ranks = DistributedRanks()
-group = weakref.ref(_own_group())
+group = weakref.ref(ranks._group)
 ranks.share("last")
 """
 
