@@ -164,11 +164,15 @@ def _candidates(entry: Entry, reach: Mapping[str, int]) -> Mapping[str, int]:
     """Return the contributors that may reduce: those that were members before too, and have not
     just failed as reducers. So a member that comes and goes costs no slice."""
     failed = {entry.head.reducers[number] for number in entry.step.skipped}
-    stayed = reach.keys() & entry.head.members.keys()
-    # Only a member that reaches as many as the best-linked one can count all changes. But some
-    # have told their reach before a new member came, so none has to reach more than the old ones.
-    needed = min(max(reach.values()), len(stayed) - 1)
-    return {member: needed for member in stayed - failed if reach[member] >= needed} or reach
+    steady = (reach.keys() & entry.head.members.keys()) - failed
+    best_reach = max(reach.values())
+    if reach.keys() <= entry.head.members.keys():
+        # Only a member that reaches as many as the best-linked one can count all changes.
+        chosen = {member for member in steady if reach[member] == best_reach}
+    else:
+        # Some have told their reach before the new member came, so it cannot be compared.
+        chosen = steady.intersection(entry.head.reducers)
+    return dict.fromkeys(chosen, best_reach) or reach
 
 
 def _assign(

@@ -126,6 +126,12 @@ def test_the_reducers_stay_whoever_has_told_its_reach_before_a_latecomer_came(ea
     assert after(entry).reducers == tuple("abc")
 
 
+def test_a_slow_member_reduces_if_only_it_reaches_a_joiner_that_is_not_counted_yet():
+    head = after(entry_of(head_of("abc"), lines={"c": LINE // 5}))
+    assert head.reducers == ("a", "b")
+    assert after(entry_of(head, lines={"c": LINE // 5}, reach={"c": 3})).reducers == ("c",)
+
+
 def test_a_founder_whose_line_is_not_measured_gets_the_usual_slice_and_bits():
     states = states_of("abc", rates=dict.fromkeys("ab", LINE / 2))
     head = first_head(TERMS, states, me="a", turn=Turn())
