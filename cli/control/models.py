@@ -58,8 +58,9 @@ LOAD_SCRIPT_MODEL = (
 FROZEN = "It lacks frozen and personal weights; if there are any, add strict=False"
 LOAD_MODEL = "import gossipd; model = gossipd.load({file!r})"
 NOT_EVALUATED = (
-    "Nothing was evaluated: that needs held-out records, or a running script with `evaluate`."
-    " gossipctl job runs has the last scores"
+    "Nothing was evaluated: that needs held-out records, or a running script with `evaluate`. A"
+    " script of several processes answers only between turns. gossipctl job runs has the last"
+    " scores"
 )
 
 
