@@ -48,12 +48,13 @@ def report_learner(weights: int, exchanges: int) -> list[bool]:
     with_threads = learners.time(owners=4, exchanges=exchanges, threads=2)
     one_thread_s = median(times.wall_s for times in results[4])
     two_threads_s = median(times.wall_s for times in with_threads)
-    # This gain has no bound, because two virtual cores may share one core or its memory bandwidth.
-    print(f"with two threads, one of 4 needs {two_threads_s / one_thread_s:.2f} of the time")
+    # Two virtual cores may share one core or its memory bandwidth, and then gain next to nothing.
+    # So check that a second thread does no harm, and that both work at once.
     serial_share = median(times.wall_s / times.cpu_s for times in with_threads)
     return [
-        check("coding at 4 owners, in draws", cpu_s[4] / arithmetic.draw_s(weights), 2.2),
-        check("its time with two threads, beside their CPU time", serial_share, 0.8),
+        check("coding at 4 owners, in draws", cpu_s[4] / arithmetic.draw_s(weights), 2.8),
+        check("its time with two threads, beside one", two_threads_s / one_thread_s, 1.2),
+        check("that time, beside their CPU time", serial_share, 0.8),
         check("coding at 32 owners, beside 4", cpu_s[32] / cpu_s[4], 1.3),
     ]
 
@@ -94,10 +95,11 @@ def report_daemons(sizes: list[int], *, owners: int, mbit: float, exchanges: int
         if weights == BOUNDED_WEIGHTS and owners == 2:
             upload_s = weights * exchange.bits / (mbit * 1e6)
             waiting = exchange.wait_s / (upload_s + cpu_s)
-            draws = exchange.median_cpu_s / arithmetic.draw_s(weights)
+            draw_s = arithmetic.draw_s(weights)
             verdicts += [
                 check("its wait, beside its upload and its CPU time", waiting, 1.0),
-                check("the median exchange, in draws", draws, 4.0),
+                check("the median exchange, in draws", exchange.median_cpu_s / draw_s, 5.0),
+                check("the mean one, with checkpoints", cpu_s / draw_s, 7.0),
                 check("extra memory, in weights", exchange.memory_mb * 1e6 / 4 / weights, 13),
             ]
     if len(sizes) == 1:

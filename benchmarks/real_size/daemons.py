@@ -29,8 +29,8 @@ class Exchange:
     """One owner's mean exchange, with the checkpoints that fell into the measured time."""
 
     cpu_s: dict[str, float]  # by process
-    # Of all processes. The median has no checkpoint, whose CPU time is mostly the kernel's for
-    # fresh pages, and varies severalfold in a virtual machine.
+    # Of all processes. The median leaves out a rare checkpoint, whose CPU time is mostly the
+    # kernel's for fresh pages, and varies severalfold in a virtual machine.
     median_cpu_s: float
     steps_s: float  # of its turn
     wait_s: float
