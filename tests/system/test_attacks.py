@@ -24,6 +24,7 @@ from overlay.enrolment.protocol import enrol
 from overlay.enrolment.tickets import read_ticket, write_ticket
 from overlay.identity.certificates import request
 from overlay.identity.keys import new_key
+from overlay.membership.neighbours import MEMBERSHIP_RINGS
 from overlay.membership.signatures import seal
 from overlay.membership.table import MAX_HEARD_INCARNATION
 from overlay.transport import tls
@@ -745,8 +746,15 @@ async def test_twenty_stay_alive_and_linked_while_a_member_floods_10000_messages
         for kind, words in told.items():
             assert hears_of_floods_only(words, kind), (kind, words)
         assert any("you exceeded a limit" in text for texts in told.values() for text in texts)
-        for peer in peers:
-            assert len(links(peer) & neighbours[peer.name]) >= 3
+        # On each ring, the member takes the place of one link between two of its neighbours.
+        beside = {peer.peer_id for peer in (peers[0], *victims)}
+        gone = {
+            frozenset((peer.peer_id, other))
+            for peer in peers
+            for other in neighbours[peer.name] - links(peer)
+        }
+        assert all(link <= beside for link in gone)
+        assert len(gone) <= MEMBERSHIP_RINGS
         await web.bury()
         wait_until(lambda: is_whole(peers), HEALED_S, "the graph is whole")
         web.assert_sound()
