@@ -42,6 +42,9 @@ def assign(
     }
     # Measurements of equal lines differ by up to a half, so only a clearly faster line gets more.
     rounded = {member: max(1, math.floor(speed)) for member, speed in usable.items()}
+    # A double slice gains little among many reducers, and delays all if its line only seemed fast.
+    if sum(rounded.values()) < MIN_SPEEDUP * len(rounded):
+        rounded = dict.fromkeys(rounded, 1)
     quotas = _quotas(rounded, len(before))
     last = Counter(before)
     may_stay = last.keys() <= usable.keys()

@@ -174,6 +174,13 @@ def test_slices_follow_the_lines_but_not_their_noise():
     assert sum(old != new for old, new in zip(equal, unequal, strict=True)) == 16
 
 
+def test_one_line_of_eight_that_seems_fast_gets_no_double_slice():
+    reach = dict.fromkeys("abcdefgh", 7)
+    rates = dict.fromkeys(reach, 1.0) | {"a": 2.5}
+    assert Counter(assign(reach, rates, before=NEW)) == dict.fromkeys(reach, 12)
+    assert Counter(assign(reach, rates | {"b": 2.5}, before=NEW))["a"] > 18
+
+
 def test_a_double_slice_stays_when_its_line_measures_a_little_slower():
     reach = dict.fromkeys("abc", 2)
     unequal = assign(reach, {"a": 2.1, "b": 1.0, "c": 1.0}, before=NEW)
