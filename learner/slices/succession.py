@@ -161,17 +161,19 @@ def _needs_whole(report: Report, reach: Mapping[str, int], member_count: int) ->
 
 
 def _candidates(entry: Entry, reach: Mapping[str, int]) -> Mapping[str, int]:
-    """Return the contributors that may reduce: those that were members before too, and have not
-    just failed as reducers. So a member that comes and goes costs no slice."""
+    """Return the contributors that may reduce, each with its reach.
+
+    New members and reducers that have just failed are candidates only if no other is. So a member
+    that comes and goes costs no slice.
+    """
     failed = {entry.head.reducers[number] for number in entry.step.skipped}
     steady = (reach.keys() & entry.head.members.keys()) - failed
     best_reach = max(reach.values())
-    if reach.keys() <= entry.head.members.keys():
-        # Only a member that reaches as many as the best-linked one can count all changes.
-        chosen = {member for member in steady if reach[member] == best_reach}
-    else:
-        # Some have told their reach before the new member came, so it cannot be compared.
-        chosen = steady.intersection(entry.head.reducers)
+    # Only a member that reaches as many as the best-linked one can count all changes.
+    chosen = {member for member in steady if reach[member] == best_reach}
+    if reach.keys() != entry.head.members.keys():
+        # Some have told their reach before a member came or went, so a lower one proves nothing.
+        chosen |= steady.intersection(entry.head.reducers)
     return dict.fromkeys(chosen, best_reach) or reach
 
 
