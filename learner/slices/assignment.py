@@ -3,8 +3,8 @@
 Rules kept here:
 - only the best-linked members reduce. If one member reaches all others, every change so arrives
   over a direct link, and none is passed on;
-- a reducer uploads its result to all members, so a fast line gets a double slice, and a slow one
-  gets none;
+- a reducer uploads its result to all members, so a slow line gets no slice. A fast one gets a
+  double slice, if the results then travel clearly faster;
 - parts move as seldom as possible, because a reducer keeps a remainder for each of its parts.
 """
 
@@ -17,8 +17,8 @@ from statistics import median_high
 
 from learner.job.plans import MAX_OWNERS
 
-SLOW_SHARE = 0.5  # a line is slow below this fraction of the median one; equal lines differ less
-MIN_SPEEDUP = 1.2  # parts move only if the results then travel so many times as fast; a guess
+SLOW_SHARE = 0.5  # a line is slow below this fraction of the median one
+MIN_SPEEDUP = 1.2  # the gain in the results' speed that is worth a move or a double slice; a guess
 
 
 def assign(
@@ -40,12 +40,13 @@ def assign(
         for member in fastest
         if speeds[member] >= SLOW_SHARE
     }
-    # Measurements of equal lines differ by up to a half, so only a clearly faster line gets more.
+    # Measurements of equal lines differ, so only a clearly faster line gets more.
     rounded = {member: max(1, math.floor(speed)) for member, speed in usable.items()}
-    # A double slice gains little among many reducers, and delays all if its line only seemed fast.
-    if sum(rounded.values()) < MIN_SPEEDUP * len(rounded):
-        rounded = dict.fromkeys(rounded, 1)
     quotas = _quotas(rounded, len(before))
+    # A double slice gains little among many reducers, and delays all if its line only seemed fast.
+    equal = _quotas(dict.fromkeys(usable, 1), len(before))
+    if _duration(equal, rounded) < MIN_SPEEDUP * _duration(quotas, rounded):
+        quotas = equal
     last = Counter(before)
     may_stay = last.keys() <= usable.keys()
     if may_stay and _duration(last, usable) < MIN_SPEEDUP * _duration(quotas, usable):

@@ -126,6 +126,18 @@ def test_the_reducers_stay_whoever_has_told_its_reach_before_a_latecomer_came(ea
     assert after(entry).reducers == tuple("abc")
 
 
+@pytest.mark.parametrize(("skipped", "reducers"), [([3], "abc"), ([0, 3], "bc")])
+def test_the_reducers_stay_whoever_has_told_its_reach_before_a_member_left(skipped, reducers):
+    entry = entry_of(head_of("abcd"), "abc", reach={"a": 3}, skipped=skipped)
+    assert after(entry).reducers == tuple(reducers)
+
+
+def test_all_reduce_again_as_soon_as_they_reach_a_joiner_that_one_had_seen_first():
+    head = after(entry_of(head_of("abc"), reach={"a": 3}))
+    assert head.reducers == ("a",)
+    assert after(entry_of(head, "abcd")).reducers == tuple("abc")
+
+
 def test_a_slow_member_reduces_if_only_it_reaches_a_joiner_that_is_not_counted_yet():
     head = after(entry_of(head_of("abc"), lines={"c": LINE // 5}))
     assert head.reducers == ("a", "b")
@@ -179,6 +191,13 @@ def test_one_line_of_eight_that_seems_fast_gets_no_double_slice():
     rates = dict.fromkeys(reach, 1.0) | {"a": 2.5}
     assert Counter(assign(reach, rates, before=NEW)) == dict.fromkeys(reach, 12)
     assert Counter(assign(reach, rates | {"b": 2.5}, before=NEW))["a"] > 18
+
+
+@pytest.mark.parametrize(("fast", "count"), [(7, 32), (5, 24), (6, 30)])
+def test_no_slice_is_doubled_if_whole_parts_leave_no_gain(fast, count):
+    reach = {f"{number:02}": count - 1 for number in range(count)}
+    rates = {member: 2.0 if int(member) < fast else 1.0 for member in reach}
+    assert assign(reach, rates, before=NEW) == assign(reach, {}, before=NEW)
 
 
 def test_a_double_slice_stays_when_its_line_measures_a_little_slower():
