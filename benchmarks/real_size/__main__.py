@@ -99,7 +99,7 @@ def report_daemons(sizes: list[int], *, owners: int, mbit: float, exchanges: int
             verdicts += [
                 check("its wait, beside its upload and its CPU time", waiting, 1.0),
                 check("the median exchange, in draws", exchange.median_cpu_s / draw_s, 5.0),
-                check("the mean one, with checkpoints", cpu_s / draw_s, 7.0),
+                check("the mean exchange, in draws", cpu_s / draw_s, 7.0),
                 check("extra memory, in weights", exchange.memory_mb * 1e6 / 4 / weights, 13),
             ]
     if len(sizes) == 1:

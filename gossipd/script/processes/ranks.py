@@ -138,8 +138,10 @@ class DistributedRanks(Ranks):
 
     @property
     def _group(self) -> Any:
-        """gossipd's process group. A strong reference would keep its threads after its end. A later
-        exit handler gets None, the default group: a new one would wait for processes that are gone.
+        """gossipd's process group. A strong reference would keep its threads after its end.
+
+        After `end_groups` it is None, so torch uses the default group. A new group would wait for
+        processes that are gone.
         """
         return self._group_reference()
 
