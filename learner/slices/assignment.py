@@ -4,7 +4,7 @@ Rules kept here:
 - only the best-linked members reduce. If one member reaches all others, every change so arrives
   over a direct link, and none is passed on;
 - a reducer uploads its result to all members, so a slow line gets no slice. A fast one gets a
-  double slice, if the results then travel clearly faster;
+  double slice, if fast lines add enough to the reducers' joint speed;
 - parts move as seldom as possible, because a reducer keeps a remainder for each of its parts.
 """
 
@@ -42,11 +42,11 @@ def assign(
     }
     # Measurements of equal lines differ, so only a clearly faster line gets more.
     rounded = {member: max(1, math.floor(speed)) for member, speed in usable.items()}
-    quotas = _quotas(rounded, len(before))
     # A double slice gains little among many reducers, and delays all if its line only seemed fast.
-    equal = _quotas(dict.fromkeys(usable, 1), len(before))
-    if _duration(equal, rounded) < MIN_SPEEDUP * _duration(quotas, rounded):
-        quotas = equal
+    # So compare the speeds: a gain from the rounding to whole parts is not worth that risk.
+    if sum(rounded.values()) < MIN_SPEEDUP * len(rounded):
+        rounded = dict.fromkeys(rounded, 1)
+    quotas = _quotas(rounded, len(before))
     last = Counter(before)
     may_stay = last.keys() <= usable.keys()
     if may_stay and _duration(last, usable) < MIN_SPEEDUP * _duration(quotas, usable):

@@ -161,10 +161,11 @@ def _needs_whole(report: Report, reach: Mapping[str, int], member_count: int) ->
 
 
 def _candidates(entry: Entry, reach: Mapping[str, int]) -> Mapping[str, int]:
-    """Return the contributors that may reduce, each with its reach.
+    """Return the contributors that may reduce, as equally well linked: those that were members
+    before too, and have not just failed as reducers. So a member that comes and goes costs no
+    slice.
 
-    New members and reducers that have just failed are candidates only if no other is. So a member
-    that comes and goes costs no slice.
+    If none of them is linked well enough, return all contributors, each with its own reach.
     """
     failed = {entry.head.reducers[number] for number in entry.step.skipped}
     steady = (reach.keys() & entry.head.members.keys()) - failed
@@ -173,6 +174,7 @@ def _candidates(entry: Entry, reach: Mapping[str, int]) -> Mapping[str, int]:
     chosen = {member for member in steady if reach[member] == best_reach}
     if reach.keys() != entry.head.members.keys():
         # Some have told their reach before a member came or went, so a lower one proves nothing.
+        # If it was right, the next exchange without such a change shows it.
         chosen |= steady.intersection(entry.head.reducers)
     return dict.fromkeys(chosen, best_reach) or reach
 

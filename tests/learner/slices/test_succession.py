@@ -193,8 +193,8 @@ def test_one_line_of_eight_that_seems_fast_gets_no_double_slice():
     assert Counter(assign(reach, rates | {"b": 2.5}, before=NEW))["a"] > 18
 
 
-@pytest.mark.parametrize(("fast", "count"), [(7, 32), (5, 24), (6, 30)])
-def test_no_slice_is_doubled_if_whole_parts_leave_no_gain(fast, count):
+@pytest.mark.parametrize(("fast", "count"), [(2, 18), (2, 22), (6, 32)])
+def test_a_few_lines_that_seem_fast_among_many_get_no_double_slices(fast, count):
     reach = {f"{number:02}": count - 1 for number in range(count)}
     rates = {member: 2.0 if int(member) < fast else 1.0 for member in reach}
     assert assign(reach, rates, before=NEW) == assign(reach, {}, before=NEW)
