@@ -7,6 +7,7 @@ import atexit
 import functools
 import gc
 import json
+import logging
 import os
 import random
 import re
@@ -84,6 +85,17 @@ def same_random_numbers():
         numpy_random.seed(0)
     if torch := sys.modules.get("torch"):
         torch.default_generator.manual_seed(0)
+
+
+@pytest.fixture(autouse=True)
+def no_log_to_closed_streams():
+    """A library that is first imported under `capsys` logs to that test's stderr for good. Each of
+    its later lines would put a traceback into another test's output."""
+    for reference in list(logging._handlerList):
+        handler = reference()
+        if type(handler) is logging.StreamHandler and getattr(handler.stream, "closed", False):
+            handler.stream = sys.__stderr__
+            vars(handler).pop("flush", None)  # transformers binds the old stream's
 
 
 @pytest.fixture(autouse=True)
