@@ -60,6 +60,22 @@ async def test_a_message_counts_in_its_own_round_whenever_it_travels(peers, smal
         assert counted == [(2600, 2600)] * 2 * ROUNDS
 
 
+async def test_what_is_fetched_between_two_rounds_counts_in_the_next(peers, small_job):
+    """A joiner takes the model of a peer that waits for it."""
+    job = dataclasses.replace(small_job, partition=Partition("iid", 3))
+    async with peers() as start:
+        a = await start("a", job=training(job, rounds=ROUNDS, min_peers=2), work_s=1.0)
+        b = await start("b", work_s=1.0)
+        await a.until(lambda: a.progress.position.round == 3)
+        await b.call("train.stop")
+        await a.until_state("waiting")
+        c = await start("c", work_s=1.0)
+        for peer in a, c:
+            await peer.until_state("finished")
+        counted = [row["bytes_sent"] for row in rows_of(a)]
+        assert sum(counted) == a.local.bytes_sent == (ROUNDS + 1) * 2600
+
+
 @pytest.mark.parametrize(
     ("names", "changes"),
     [

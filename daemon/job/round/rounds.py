@@ -87,9 +87,9 @@ class Rounds:
         self._meters = meters
         self._evaluator = Evaluator(local, setup.learner, job, configured)
         self._sizes = KnownSizes(local, job)
-        # The counters of sent and received bytes at the start of a discarded round. The next result
-        # counts from there, so it includes that round's traffic.
-        self._bytes_before_discarded: tuple[int, int] | None = None
+        # The counters of sent and received bytes at the last result, or at the first round's start.
+        # The next result counts from there, because partners also fetch between two rounds.
+        self._counted_bytes: tuple[int, int] | None = None
         local.progress.position.is_spent = False  # a new learner may add updates again
 
     async def run(
@@ -106,7 +106,8 @@ class Rounds:
         started = trio.current_time()
         self._work.paused_s = 0.0
         local.progress.waits.begin_round()
-        bytes_before = self._bytes_before_discarded or (local.bytes_sent, local.bytes_received)
+        bytes_before = self._counted_bytes or (local.bytes_sent, local.bytes_received)
+        self._counted_bytes = bytes_before  # for the next result, if this round is discarded
 
         have_peers_changed = await self._exchange.before_training(number)
         planner = self._exchange.planner
@@ -140,9 +141,7 @@ class Rounds:
         for meter in self._meters:
             await meter.after_mixing(number)
         if self._exchange.is_all_or_nothing and not averaged.gathered.counts:
-            self._bytes_before_discarded = bytes_before
             return None
-        self._bytes_before_discarded = None
         # With secure aggregation or slices, the partners are the members of the mean.
         partners = averaged.gathered.summed or partners
         self._counter.update_group_size(partners, trio.current_time() - started)
@@ -150,6 +149,7 @@ class Rounds:
 
         await self._evaluator.after_mixing()
         result = self._result(number, done, averaged, started=started, bytes_before=bytes_before)
+        self._counted_bytes = (local.bytes_sent, local.bytes_received)
         for meter in self._meters:
             result = meter.report(result)
         return result
