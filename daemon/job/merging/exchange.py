@@ -324,6 +324,7 @@ class MergeExchange:
         else:
             partner.received_step = step
             partner.model = model
+            self._local.bytes_received += len(model)
             self._send_note(peer, Fetched(self._run, step))
         self._local.touch()
 

@@ -124,7 +124,7 @@ class MergeAtEnd:
         """
         local = self._local
         began = trio.current_time()
-        traffic_before = self._local.overlay.traffic()
+        sent_before, received_before = local.bytes_sent, local.bytes_received
         await self._wait_for_links()
         self._masses = [float(local.sizes.own)] * self._fragments
         period = self._graph.period * self._fragments
@@ -153,8 +153,8 @@ class MergeAtEnd:
             reported=evaluation.figures or None,
             consensus_distance=0.0 if is_equal else findings.last_distance,
             round_s=trio.current_time() - began,
-            bytes_sent=local.overlay.traffic().data_sent - traffic_before.data_sent,
-            bytes_received=local.overlay.traffic().data_received - traffic_before.data_received,
+            bytes_sent=local.bytes_sent - sent_before,
+            bytes_received=local.bytes_received - received_before,
             missing=0,
             merged=findings.steps_with_models,
             evaluation=evaluation,

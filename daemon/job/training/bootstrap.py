@@ -323,6 +323,7 @@ class Bootstrapper:
             fragment=fragment,
             on_progress=on_progress,
         ).run()
+        self._local.bytes_received += sum(len(donation.model) for donation in models.values())
         if len(models) <= 2 * self._max_byzantine:
             return None
         newest_round = self._highest_credible(donation.round for donation in models.values())

@@ -8,7 +8,7 @@ import trio
 from daemon.catalogue import Terms
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.notice_forms import REMOVE
-from learner.job.settings import Job, Model, Partition, Training
+from learner.job.settings import Gossip, Job, Model, Partition, Training
 
 FIRST = Job(
     name="first", model=Model("linear"), partition=Partition(parts=4),
@@ -62,6 +62,27 @@ async def test_two_jobs_train_beside_each_other(peers):
         assert of(c).local.view.states() == {}
         before = a.progress.position.round
         await a.until(lambda: a.progress.position.round > before + 3)  # the first job goes on
+
+
+async def test_a_merge_counts_only_the_bytes_of_its_own_job(peers):
+    training = Training(rounds=3, local_steps=1, merge="end", min_peers=4)
+    on_a_ring = dataclasses.replace(
+        SECOND, partition=Partition(parts=4), training=training, gossip=Gossip("ring")
+    )
+    async with peers() as start:
+        start.network.one_way_s = 0.1  # the first job goes on during the merge
+        a, *others = everyone = [await begun(start, name) for name in "abcd"]
+        await a.catalogue.add(on_a_ring, Terms())
+        for peer in others:
+            await peer.until(lambda peer=peer: of(peer) is not None)
+            await peer.catalogue.join(of(peer), Terms(joined=True))
+        await a.until(lambda: all(of(one).local.progress.state == "finished" for one in everyone))
+        for peer in everyone:
+            local = of(peer).local
+            counted = local.progress.time_use.whole
+            assert local.progress.results.merged["models"] > 0
+            assert counted.bytes_sent == local.bytes_sent
+            assert counted.bytes_received == local.bytes_received == counted.bytes_sent
 
 
 async def test_jobs_take_turns_where_a_peer_trains_one_at_a_time(peers, monkeypatch):
