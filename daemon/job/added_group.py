@@ -92,7 +92,6 @@ class AddedGroup:
         self.signer = overlay.signer
         self.version_of = overlay.version_of
         self.version_conflicts = overlay.version_conflicts
-        self.traffic = overlay.traffic
         self.fetch = overlay.fetch
 
     def _job_entries(self) -> JobEntries:

@@ -15,7 +15,6 @@ from overlay.membership.revocations import Revocations
 from overlay.membership.signatures import Signer
 from overlay.topology.mixing_graph import Choice, Row, Topology
 from overlay.transfer.data_link import Progress
-from overlay.transport.traffic import Traffic
 from overlay.wire.entries import Member, MemberEntry
 from overlay.wire.messages import Offer
 
@@ -82,8 +81,6 @@ class Group(Protocol):
     def version_of(self, peer: str) -> int: ...
     # Return the peers that cannot link, because their release or this one is too old.
     def version_conflicts(self) -> tuple[VersionConflict, ...]: ...
-    # Return the counts of bytes sent and received.
-    def traffic(self) -> Traffic: ...
     # The note is dropped if there is no link.
     def send_note(self, peer: str, body: bytes) -> None: ...
     def set_topology(self, choice: Choice) -> None: ...

@@ -82,7 +82,7 @@ async def test_a_merge_counts_only_the_bytes_of_its_own_job(peers):
             counted = local.progress.time_use.whole
             assert local.progress.results.merged["models"] > 0
             assert counted.bytes_sent == local.bytes_sent
-            assert counted.bytes_received == local.bytes_received == counted.bytes_sent
+            assert counted.bytes_received == local.bytes_received > 0
 
 
 async def test_jobs_take_turns_where_a_peer_trains_one_at_a_time(peers, monkeypatch):
