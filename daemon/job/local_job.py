@@ -256,7 +256,7 @@ class LocalJob:
             nursery.start_soon(self.withdrawals.keep)
             nursery.start_soon(self._member_watch.keep)
             nursery.start_soon(self._readiness.keep)
-            nursery.start_soon(self.defaults.keep, self._supervisor.save, self._post)
+            nursery.start_soon(self.defaults.keep, self._supervisor, self._post)
             nursery.start_soon(self.dispatcher.follow_sites)
             nursery.start_soon(watch_absences, self.local)
             nursery.start_soon(

@@ -13,8 +13,8 @@ Rules kept here:
   whose values it changes. Scripts and `job.repeat` submit such copies;
 - the leader's script changes the choice only before the run has trained;
 - if a member with an older release joins a run that got scaffold by default, the run gives way.
-  Before the leader submits it again, its notice says so, and each peer saves every round. The new
-  run then goes on at the same round;
+  Before the leader submits it again, its notice says so, and each peer saves every round. After
+  its own last save, the leader begins no turn. The new run then goes on at the same round;
 - a run does not give way while the job is paused, stopped or unapproved here, because a submission
   would end these states. A run with totals does not give way once it has begun, because the totals
   would be lost.
@@ -25,7 +25,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any
+from typing import Any, Protocol
 
 import trio
 
@@ -56,6 +56,7 @@ from learner.job.plans import EARLIER_MAX_OWNERS, MAX_OWNERS, leaves_graph, may_
 from learner.job.sections.plan import OUTER_RULE_SINCE
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
+from overlay.transport.websocket import open_unwrapping_nursery
 
 # A change of a member's release does not wake the tasks of an added job, so poll.
 POLL_S = 1.0
@@ -133,6 +134,13 @@ def _decode(text: str) -> Choice:
 
 DEFAULTS = topics.DEFAULTS.with_codec(Codec(_encode, _decode))
 Post = Callable[[Job, Choice], Awaitable[PostedJob]]
+
+
+class Training(Protocol):
+    """What a run that gives way needs of the supervisor."""
+
+    async def save(self) -> None: ...
+    async def hold_back_rounds(self) -> None: ...
 
 
 def choice_of(notices: Notices, posted: PostedJob | None) -> Choice | None:
@@ -283,9 +291,8 @@ class Defaults:
 
     # A member with an older release joins.
 
-    async def keep(self, save: Callable[[], Awaitable[None]], post: Post) -> None:
-        """Let a run give way to dpsgd when that is due, until cancelled. `save` saves a checkpoint,
-        and `post` submits a job."""
+    async def keep(self, training: Training, post: Post) -> None:
+        """Let a run give way to dpsgd when that is due, until cancelled. `post` submits a job."""
         while True:
             posted = self._board.posted
             choice = self.current()
@@ -296,19 +303,17 @@ class Defaults:
             # This peer is the leader.
             elif posted.run == self._board.own_run:
                 if member := self._excluded_member(posted):
-                    await self._give_way(posted, choice, member, save, post)
+                    await self._give_way(posted, choice, member, training, post)
                 await trio.sleep(POLL_S)
             # Another peer is the leader, and has announced that the run gives way. GAVE_WAY in the
             # store lets the next run continue this one, although its algorithm differs.
             elif choice.gives_way:
                 self._local.remember({GAVE_WAY: posted.run})
-                await self._save_each_round(posted, choice, save)
+                await self._save_each_round(posted, choice, training)
             else:
                 await self._local.news()
 
-    async def _save_each_round(
-        self, posted: PostedJob, choice: Choice, save: Callable[[], Awaitable[None]]
-    ) -> None:
+    async def _save_each_round(self, posted: PostedJob, choice: Choice, training: Training) -> None:
         """Save a checkpoint after each round while the run gives way. Training goes on until the
         new job arrives, and all peers have to continue from the same round.
         """
@@ -319,7 +324,7 @@ class Defaults:
                 await local.changed()
             else:
                 saved_round = local.progress.position.round
-                await save()
+                await training.save()
 
     def _excluded_member(self, posted: PostedJob) -> str:
         """Return the name of a member that would train but is too old for scaffold. Returns '' if
@@ -339,19 +344,28 @@ class Defaults:
         return self._older_member(posted.job, is_relevant=would_train)
 
     async def _give_way(
-        self,
-        posted: PostedJob,
-        choice: Choice,
-        member: str,
-        save: Callable[[], Awaitable[None]],
-        post: Post,
+        self, posted: PostedJob, choice: Choice, member: str, training: Training, post: Post
     ) -> None:
         """Submit the job again with dpsgd, for the older `member`."""
         self.announce(posted, replace(choice, gives_way=True))
         self._local.remember({GAVE_WAY: posted.run})
         if self._has_begun(posted):
             await trio.sleep(SAVE_S)
-        await save()
+        try:
+            # Storing the new job takes time, and turns after the save would be lost.
+            async with open_unwrapping_nursery() as nursery:
+                nursery.start_soon(training.hold_back_rounds)
+                await training.save()
+                await self._post_without_correction(posted, choice, member, post)
+                nursery.cancel_scope.cancel()
+        except (MayNotSubmit, JobRejected, StoreFailed) as error:
+            reason = f"{member} needs this job with dpsgd, which cannot be submitted: {error}"
+            self._local.report("job.ignored", {"reason": reason})
+            await trio.sleep(RETRY_S)
+
+    async def _post_without_correction(
+        self, posted: PostedJob, choice: Choice, member: str, post: Post
+    ) -> None:
         # Things may have changed during the wait: another job may have been submitted, or the older
         # member may be gone.
         if self._local.progress.run != posted.run:
@@ -359,14 +373,8 @@ class Defaults:
         if not self._excluded_member(posted):
             self.announce(posted, replace(choice, gives_way=False))
             return
-        reason = TOO_OLD.format(member)
         job = without_correction(posted.job, choice.keys)
-        try:
-            await post(job, replace(choice, reason=reason, gives_way=False))
-        except (MayNotSubmit, JobRejected, StoreFailed) as error:
-            reason = f"{member} needs this job with dpsgd, which cannot be submitted: {error}"
-            self._local.report("job.ignored", {"reason": reason})
-            await trio.sleep(RETRY_S)
+        await post(job, replace(choice, reason=TOO_OLD.format(member), gives_way=False))
 
 
 def in_words(job: Job, choice: Choice | None) -> str:

@@ -141,8 +141,8 @@ async def test_a_member_does_not_count_in_sums_because_a_script_begins_its_next_
         assert ann.local.approvals.named == approved
 
 
-@pytest.mark.parametrize("begins", [{}, {"start": "fresh"}])
-async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
+@pytest.mark.parametrize(("begins", "disk_s"), [({}, 0), ({"start": "fresh"}, 0), ({}, 5)])
+async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins, disk_s):
     async with peers() as start:
         ann = await start("ann", work_s=1.0)
         bob = await start("bob", work_s=1.0)
@@ -154,6 +154,15 @@ async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
         await ann.call("job.submit", job=SCRIPT | {"training": training | begins})
         scripts = [Script(peer.config.data_dir, {"w": torch.zeros(2)}) for peer in (ann, bob)]
         await ann.until(lambda: ann.progress.position.round >= 5)
+        store_job = ann.job.spreader._sign_and_store
+
+        async def store_job_slowly(*arguments):
+            saved_round = ann.progress.checkpoint.round
+            await trio.sleep(disk_s)
+            assert ann.progress.position.round <= saved_round + 1
+            return await store_job(*arguments)
+
+        ann.job.spreader._sign_and_store = store_job_slowly
         count_as_older(bob, at=ann)
         await bob.until(lambda: bob.job.posted.job.algorithm.name == "dpsgd")
         for peer in (ann, bob):
