@@ -14,6 +14,7 @@ import re
 import shutil
 import sys
 import tempfile
+import threading
 from pathlib import Path
 
 import pytest
@@ -106,6 +107,17 @@ def no_kept_memory():
         for timer in list(kept_memory._idle):
             timer.cancel()
             timer.function()
+
+
+@pytest.fixture(autouse=True)
+def no_script_trains_on():
+    """Without its learner, a script's thread trains alone, and would attach to whatever a later
+    test puts in the daemon's place."""
+    yield
+    if scripts := sys.modules.get("tests.gossipd.conftest"):
+        for thread in threading.enumerate():
+            if isinstance(thread, scripts.Script):
+                thread.stop()
 
 
 @pytest.fixture(autouse=True)

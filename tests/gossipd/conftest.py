@@ -154,6 +154,11 @@ class Script(threading.Thread):
         assert not self.is_alive()
         return self
 
+    def stop(self):
+        """End after the current step."""
+        self.steps = 0
+        self.ended()
+
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
