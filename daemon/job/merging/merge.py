@@ -124,7 +124,8 @@ class MergeAtEnd:
         """
         local = self._local
         began = trio.current_time()
-        sent_before, received_before = local.bytes_sent, local.bytes_received
+        sent_before = local.bytes_sent
+        received_before = local.bytes_received
         await self._wait_for_links()
         self._masses = [float(local.sizes.own)] * self._fragments
         period = self._graph.period * self._fragments
