@@ -214,10 +214,11 @@ class Owner(ScriptTrainer):
 
 def check_running(process: OwnerProcess, number: int) -> None:
     """Raise LearnerError (script) if a script has exited. Call this only before it has attached."""
-    if process.exit_code() == 0:
+    code = process.exit_code()
+    if code == 0:
         hint = "It must call gossipd.attach, without alone=True (gossipd manual scripts)"
         raise LearnerError("script", f"the script has ended without training together. {hint}")
-    if process.exit_code() is not None:
+    if code is not None:
         raise _failure_of(process, number)
 
 

@@ -1,0 +1,35 @@
+"""What the laboratory says of a script that exits before it has attached."""
+
+import pytest
+
+from learner.errors import LearnerError
+from learner.lab.scripts.owners import check_running
+
+
+class ExitingProcess:
+    """A process that is seen running `polls` times, and then has exited with `code`."""
+
+    def __init__(self, polls, code):
+        self.polls = polls
+        self.code = code
+
+    def exit_code(self, wait_s=0.0):
+        self.polls -= 1
+        return self.code if self.polls < 0 else None
+
+    def last_output(self):
+        return ""
+
+
+def watch(process):
+    for _ in range(10):
+        check_running(process, 0)
+
+
+@pytest.mark.parametrize("polls", range(4))
+@pytest.mark.parametrize(
+    ("code", "reason"), [(0, "must call gossipd.attach"), (3, "owner 0 has failed")]
+)
+def test_the_reason_does_not_depend_on_the_moment_of_the_exit(polls, code, reason):
+    with pytest.raises(LearnerError, match=reason):
+        watch(ExitingProcess(polls, code))
