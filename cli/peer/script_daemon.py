@@ -94,8 +94,9 @@ def _await_daemon_or_folder(
             if info is None:
                 stack.enter_context(lifeline.as_launcher(data_dir))
                 return data_dir
-            # An orphan is a daemon whose launcher was killed.
-            if not (info.get("stopping") or lifeline.has_orphan(data_dir)):
+            # An orphan is a daemon whose launcher was killed. One that has just ended holds no
+            # lock any more, so the daemon must also answer after this test.
+            if not lifeline.has_orphan(data_dir) and _keeps_running(daemon):
                 return daemon
         except BlockingIOError:
             pass  # another launcher or its daemon still holds the directory
@@ -110,6 +111,14 @@ def _await_daemon_or_folder(
             has_explained = True
         time.sleep(POLL_S)
     raise Interrupted
+
+
+def _keeps_running(daemon: Daemon) -> bool:
+    """Whether a daemon answers, and has not been told to stop."""
+    try:
+        return not daemon.call("node.info").get("stopping")
+    except ControlError:
+        return False
 
 
 def _data_dir_of(arguments: argparse.Namespace) -> Path:
