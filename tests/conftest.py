@@ -111,12 +111,13 @@ def no_kept_memory():
 
 @pytest.fixture(autouse=True)
 def no_script_trains_on():
-    """Without its learner, a script's thread trains alone, and would attach to whatever a later
-    test puts in the daemon's place."""
+    """Stop the `Script` threads that a test leaves running. Without its learner, one trains alone,
+    and would attach to whatever a later test puts in the daemon's place."""
+    earlier = set(threading.enumerate())
     yield
     if scripts := sys.modules.get("tests.gossipd.conftest"):
         for thread in threading.enumerate():
-            if isinstance(thread, scripts.Script):
+            if isinstance(thread, scripts.Script) and thread not in earlier:
                 thread.stop()
 
 

@@ -1,5 +1,7 @@
 """What the laboratory says of a script that exits before it has attached."""
 
+import itertools
+
 import pytest
 
 from learner.errors import LearnerError
@@ -10,19 +12,17 @@ class ExitingProcess:
     """A process that is seen running `polls` times, and then has exited with `code`."""
 
     def __init__(self, polls, code):
-        self.polls = polls
-        self.code = code
+        self.codes = itertools.chain([None] * polls, itertools.repeat(code))
 
     def exit_code(self, wait_s=0.0):
-        self.polls -= 1
-        return self.code if self.polls < 0 else None
+        return next(self.codes)
 
     def last_output(self):
         return ""
 
 
-def watch(process):
-    for _ in range(10):
+def watch(process, times):
+    for _ in range(times):
         check_running(process, 0)
 
 
@@ -32,4 +32,4 @@ def watch(process):
 )
 def test_the_reason_does_not_depend_on_the_moment_of_the_exit(polls, code, reason):
     with pytest.raises(LearnerError, match=reason):
-        watch(ExitingProcess(polls, code))
+        watch(ExitingProcess(polls, code), times=polls + 1)
