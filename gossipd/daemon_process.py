@@ -95,10 +95,11 @@ class DaemonLog:
                 if file.seek(0, os.SEEK_END) < self._offset:  # the daemon has truncated its log
                     self._offset = 0
                 file.seek(self._offset)
-                lines = [line for line in file if line.endswith(b"\n")]
+                # In one read, because the daemon may finish its last line between two.
+                *lines, _unfinished = file.read().split(b"\n")
         except OSError:  # the user may have moved the file
             return []
-        self._offset += sum(map(len, lines))
+        self._offset += sum(len(line) + 1 for line in lines)
         return [line.decode(errors="replace").rstrip() for line in lines]
 
 

@@ -270,7 +270,8 @@ def _ready_callback(arguments: argparse.Namespace, start: Start) -> Any:
                 "pid": os.getpid(),
                 "remembered": start.recalled,
             }
-            print(json.dumps(facts), flush=True)
+            # In one write, so that no thread's log entry can come before the line's end.
+            print(json.dumps(facts) + "\n", end="", flush=True)
             return
         ctl = f"gossipctl --data-dir {shell.quote(str(node.config.data_dir))}"
         me = overlay.members.me
