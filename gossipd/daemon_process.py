@@ -95,7 +95,7 @@ class DaemonLog:
                 if file.seek(0, os.SEEK_END) < self._offset:  # the daemon has truncated its log
                     self._offset = 0
                 file.seek(self._offset)
-                # In one read, because the daemon may finish its last line between two.
+                # Not line by line: that would split a line that the daemon finishes meanwhile.
                 *lines, _unfinished = file.read().split(b"\n")
         except OSError:  # the user may have moved the file
             return []

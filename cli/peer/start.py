@@ -254,38 +254,44 @@ def _ready_callback(arguments: argparse.Namespace, start: Start) -> Any:
 
     def ready(node: Node) -> None:
         _remember(start)
-        overlay = node.overlay
+        text = _announcement(node, start) if arguments.json else _greeting(node, start)
+        # In one write, and before the threads below begin, so that nothing else gets into its line.
+        print(text + "\n", end="", flush=True)
         asks = sys.stdin.isatty() and sys.stdout.isatty() and not arguments.json
         if asks or arguments.approve:
             from cli.peer.approval import watch_jobs  # imported here: few daemons need it
 
             target = Target(node.config.control_socket)
             watch_jobs(target, approves=arguments.approve, asks=asks)
-        if arguments.json:
-            facts = {
-                "peer": overlay.my_id,
-                "network": overlay.network_id,
-                "listen": overlay.address,
-                "control": node.control_binds,
-                "pid": os.getpid(),
-                "remembered": start.recalled,
-            }
-            # In one write, so that no thread's log entry can come before the line's end.
-            print(json.dumps(facts) + "\n", end="", flush=True)
-            return
-        ctl = f"gossipctl --data-dir {shell.quote(str(node.config.data_dir))}"
-        me = overlay.members.me
-        lines = []
-        lines.append(f"gossipd is running: peer {overlay.my_id[:8]} ({me.name})")
-        lines += [f"  remembered:       {printable(line)}" for line in start.recalled]
-        if node.signer is None:  # --insecure, which needs no invitations
-            join = f"gossipd start --insecure --join {me.addresses[0]} --data-dir ANOTHER"
-            lines.append(f"  peers join with:  {join}")
-            lines.append("  links are PLAIN, neither encrypted nor authenticated (--insecure)")
-        elif node.credentials.may_enrol:
-            lines.append(f"  invite a peer:    {ctl} invite")
-        lines.append(f"  in the browser:   {ctl} dashboard")
-        lines.append(f"  in the terminal:  {ctl} status")
-        print("\n".join(lines), flush=True)
 
     return ready
+
+
+def _announcement(node: Node, start: Start) -> str:
+    """Return the JSON line that tells a program that the daemon is ready."""
+    facts = {
+        "peer": node.overlay.my_id,
+        "network": node.overlay.network_id,
+        "listen": node.overlay.address,
+        "control": node.control_binds,
+        "pid": os.getpid(),
+        "remembered": start.recalled,
+    }
+    return json.dumps(facts)
+
+
+def _greeting(node: Node, start: Start) -> str:
+    """Return the lines that tell the owner that the daemon is ready, and what to do next."""
+    ctl = f"gossipctl --data-dir {shell.quote(str(node.config.data_dir))}"
+    me = node.overlay.members.me
+    lines = [f"gossipd is running: peer {node.overlay.my_id[:8]} ({me.name})"]
+    lines += [f"  remembered:       {printable(line)}" for line in start.recalled]
+    if node.signer is None:  # --insecure, which needs no invitations
+        join = f"gossipd start --insecure --join {me.addresses[0]} --data-dir ANOTHER"
+        lines.append(f"  peers join with:  {join}")
+        lines.append("  links are PLAIN, neither encrypted nor authenticated (--insecure)")
+    elif node.credentials.may_enrol:
+        lines.append(f"  invite a peer:    {ctl} invite")
+    lines.append(f"  in the browser:   {ctl} dashboard")
+    lines.append(f"  in the terminal:  {ctl} status")
+    return "\n".join(lines)

@@ -173,6 +173,16 @@ def test_start_reports_readiness_as_text_or_json(run, started):
     assert (facts["listen"], facts["pid"]) == ("wss://127.0.0.1:7400", os.getpid())
 
 
+def test_readiness_is_one_write_before_the_approving_threads_can_print(run, started, monkeypatch):
+    writes = []
+    monkeypatch.setattr(sys.stdout, "write", writes.append)
+    monkeypatch.setattr("cli.peer.approval.watch_jobs", lambda *_, **__: print("approved"))
+    run("start", "--json", "--approve")
+    assert writes[0].endswith("\n")
+    assert json.loads(writes[0])["pid"] == os.getpid()
+    assert "approved" in writes
+
+
 def test_start_suggests_invite_only_to_issuers(run, started):
     _, out, _ = run("start", "--name", "member")
     assert "invite" not in out
