@@ -243,12 +243,12 @@ def _bind_arguments(item: Any, method: Method | None) -> tuple[dict[str, Any], d
 
     signature = inspect.Signature(list(method.parameters.values()) if method else [])
     store_arguments.__signature__ = signature  # type: ignore[attr-defined]
-    request = {"id": None, **item} if isinstance(item, dict) else item
+    request: Any = {"id": None, **item} if isinstance(item, dict) else item
     # The request is parsed already, so the deserializer passes it through.
     response = dispatch_to_serializable(
         request,
         {method.name: store_arguments} if method else {},
-        deserializer=lambda parsed: parsed,
+        deserializer=lambda parsed: typing.cast("Any", parsed),
     )
     return arguments, response.get("error", {}) if isinstance(response, dict) else {}
 
