@@ -30,6 +30,9 @@ WAITS_S = (1.0, 2.0, 4.0, 8.0, 16.0)  # the pauses before retries, unless the hu
 # The limit for all pauses of one request together. The hub's rate limit counts requests over five
 # minutes.
 PATIENCE_S = 330.0
+# The limit for the user's HF_HUB_ETAG_TIMEOUT and HF_HUB_DOWNLOAD_TIMEOUT. Above 2**31 ms (25
+# days), the library's httpcore2 raises OverflowError when it connects.
+LONGEST_TIMEOUT_S = 86_400
 
 Answer = TypeVar("Answer")
 # A function that shows a message of progress to the user, or None.
@@ -152,10 +155,14 @@ def _requested_wait_s(headers: Any) -> float:
 
 
 def _client() -> Any:
+    """Return huggingface_hub, with its timeouts limited for this whole process."""
     try:
-        import huggingface_hub
+        import huggingface_hub.constants
     except ImportError:
         raise BaseError(f"the hub's client is not installed: {how_to_install()}") from None
+    constants = huggingface_hub.constants
+    constants.HF_HUB_ETAG_TIMEOUT = min(constants.HF_HUB_ETAG_TIMEOUT, LONGEST_TIMEOUT_S)
+    constants.HF_HUB_DOWNLOAD_TIMEOUT = min(constants.HF_HUB_DOWNLOAD_TIMEOUT, LONGEST_TIMEOUT_S)
     return huggingface_hub
 
 

@@ -63,6 +63,13 @@ async def test_the_hub_gives_a_base(served, on_hub, tmp_path):
     assert not (tmp_path / "hf" / "hub").exists()
 
 
+async def test_timeouts_of_years_do_not_fail_the_download(served, on_hub, tmp_path, monkeypatch):
+    monkeypatch.setenv("HF_HUB_ETAG_TIMEOUT", "1500000000")
+    monkeypatch.setenv("HF_HUB_DOWNLOAD_TIMEOUT", "1500000000")
+    await from_hub.from_hub(tmp_path / "bases", on_hub, lambda size: None)
+    assert not storage.wrong_files(storage.folder_of(tmp_path / "bases", on_hub), on_hub)
+
+
 async def test_a_model_that_is_larger_than_its_pin_is_not_kept(served, on_hub, tmp_path):
     (served / "model.safetensors").write_bytes(bytes(5 * on_hub.size))
     with pytest.raises(BaseError, match=r"larger than the job says|not the pinned file"):
