@@ -17,7 +17,7 @@ The versions:
 - 4: checkpoints have format 2 (`learner.metadata.checkpoint_contents`). Those of format 1 stay
   readable, so nothing is converted;
 - 5: notices can have a signature for their job. Those without one stay valid;
-- 6: that of 0.8.0. Nothing is converted.
+- 6 and 7: those of 0.8.0 and 0.9.0. Nothing is converted.
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ DATA_VERSIONS = {
     "0.6.0": 4,
     "0.7.0": 5,
     "0.8.0": 6,
+    "0.9.0": 7,
 }
 VERSION = max(DATA_VERSIONS.values())
 # The store's key for the version of which a copy was kept. With it, an interrupted conversion does

@@ -50,6 +50,7 @@ RELEASES = (
     Release("e15a8e4d", "0.5.0", 21),
     Release("623938d7", "0.6.0", 22),
     Release("b7cd5bc0", "0.7.0", 23),
+    Release("4993cb2be", "0.8.0", 25),
 )
 COMMITS = tuple(release.commit for release in RELEASES)
 

@@ -19,6 +19,7 @@ NAMED_BY_RELEASE = {
     "e15a8e4d": 6,
     "623938d7": 6,
     "b7cd5bc0": 7,
+    "4993cb2be": 7,
 }
 PREPARATION = {"0410fba": 1, "10f101a": 1, "0396abb": UNNAMED, **NAMED_BY_RELEASE}
 
