@@ -18,7 +18,7 @@ from overlay.wire.codec import Codec, Packed, Text, since
 from overlay.wire.entries import Fate, MemberEntry, Vote, check_word
 from overlay.wire.revocation import Revocation
 
-PROTOCOL_VERSION = 25
+PROTOCOL_VERSION = 26
 # The oldest protocol version that this program can still speak. A link speaks the lower of both
 # peers' versions (`Link.version`). Hello, Welcome and Refuse are sent before that is known, so they
 # ignore fields that a later version has added. When you change the protocol, mark new fields with

@@ -36,7 +36,7 @@ PROTOCOLS = {
     "0.6.0": 22,
     "0.7.0": 23,
     "0.8.0": 25,
-    "0.9.0": 25,
+    "0.9.0": 26,
 }
 # A member that has not announced its release within this time is assumed to be too old to do so.
 # It is a guess at how long a notice travels through a busy network.
