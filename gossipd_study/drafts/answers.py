@@ -33,13 +33,9 @@ def answer_draft(question: DraftJob) -> Drafted:
     """Draft a job for `gossipd init`, and print its notes. Raises LearnerError."""
     job = draft_for(question, notify=_print_note)
     # The page asks these beside its draft; a terminal has only flags for a new one.
-    unread = [
-        str(drafted.unread_amounts.prefixed(f"{name}: "))
-        for name, drafted in job.columns.items()
-        if drafted.unread_amounts
-    ]
-    if unread:
-        raise LearnerError("data", Message("\n".join(unread)))
+    stops = [str(stop) for drafted in job.columns.values() for stop in drafted.stops]
+    if stops:
+        raise LearnerError("data", Message("\n".join(dict.fromkeys(stops))))
     for line in job.account.lines():
         _print_note(line)
     warnings = {}

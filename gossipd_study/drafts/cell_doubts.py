@@ -57,7 +57,8 @@ def with_cell_doubts(
             if amounts := unread_amounts(cells, values):
                 question = with_flags(amount_question(drafted.heading, amounts))
                 doubted = _with_doubt(asked[name], question)
-                asked[name] = replace(doubted, quotes_cell=True, unread_amounts=question)
+                stops = (question.prefixed(f"{name}: "),)
+                asked[name] = replace(doubted, quotes_cell=True, stops=stops)
             # `levels` omits a rare second number, so check the cells too.
             if not codes and list(column.levels) == [0] and not numpy.nan_to_num(values).any():
                 remedy = _as_missing(drafted.heading, "if that means not measured", "0")
@@ -73,7 +74,19 @@ def with_cell_doubts(
             rows < least and number(code) not in suspicions.CODES for code, rows in codes.items()
         ):
             asked[name] = replace(asked[name], quotes_cell=True)
-    return asked
+    return _with_second_units(asked, table, own)
+
+
+def _with_second_units(drafts: dict[str, Draft], table: Table, own: OwnTable) -> dict[str, Draft]:
+    """Add a stop to each measurement that has rows in another unit."""
+    columns = {drafted.heading: drafted.column for drafted in drafts.values()}
+    for doubt in qualifier_doubts(table.columns, columns, own):
+        for name, drafted in drafts.items():
+            if doubt.is_misread and drafted.heading in doubt.qualified:
+                drafts[name] = replace(
+                    drafted, stops=(*drafted.stops, with_flags(doubt.question()))
+                )
+    return drafts
 
 
 def table_questions(drafts: Mapping[str, Draft], table: Table, own: OwnTable) -> list[Message]:

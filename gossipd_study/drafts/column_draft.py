@@ -55,8 +55,8 @@ class Draft:
     """What only the founder can tell. Until then, the column is read in the cautious way."""
     doubts_cells: bool = False
     """Whether its warning asks what some cells mean. A terminal lists that among the questions."""
-    unread_amounts: Message = NO_MESSAGE
-    """The question about cells such as '90+'. They have no cautious reading, so `init` stops."""
+    stops: tuple[Message, ...] = ()
+    """The questions at which `init` stops: '90+' and a second unit have no cautious reading."""
 
     @property
     def is_input(self) -> bool:

@@ -15,6 +15,7 @@ from pathlib import Path
 from gossipd.bases.pin import PICTURES
 from gossipd.inputs.networks import count_weights
 from gossipd.inputs.pictures import PictureDamaged, opened
+from gossipd.inputs.preparation import REDUCED
 from gossipd.messages import Message, Remedy
 from gossipd_study.choices import Choices
 from gossipd_study.drafts import bases, class_folders, picture_settings, pictures_report
@@ -53,7 +54,7 @@ def draft_from_pictures(options: DraftOptions, notify: Notify) -> ModelDraft:
         notify(note)
 
     settings = 'source = "own"  # each owner\'s images\n'
-    settings += preparation_line()
+    settings += preparation_line(REDUCED)  # later versions differ only for tables
     settings += f"classes = {toml_value(classes)}  # list those of all owners\n"
     training_files = contents.files[0]  # a second entry would have the held-out files
     # Look for ids that repeat in the files' paths.

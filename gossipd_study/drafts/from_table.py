@@ -52,7 +52,7 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
     table = opened(options.path, options.own)
     second_headers = second_headers_in(table.notes)
     for note in second_headers:
-        if note.is_clear:
+        if note.is_misread:
             raise LearnerError("data", note.message.prefixed(f"{options.path}: "))
     try:
         options = replace(options, plan=analysis_plan.with_headings(options.plan, table))
@@ -83,7 +83,7 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
         weight_count = weights_for_table(network.name, column_dicts, output_count)
         adjustment = Adjustment(penalty_factor=_design_effect(table, columns, options))
 
-    settings = preparation_line(table.needed_preparation)
+    settings = preparation_line(table.preparation)
     settings += event_line + inputs.picture_settings
     return ModelDraft(
         network=network,

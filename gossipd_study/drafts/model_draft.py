@@ -10,7 +10,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from gossipd.bases.pin import Base
-from gossipd.inputs.preparation import REDUCED
 from gossipd.messages import Message
 from gossipd.tasks import Task
 from gossipd_study.drafts import bases
@@ -109,7 +108,6 @@ def optimizer_section(model: ModelDraft) -> str:
     )
 
 
-def preparation_line(needed: int = 0) -> str:
-    """Write `data.preparation`. Older peers lack later versions, so use one only if `needed`."""
-    version = max(REDUCED, needed)
+def preparation_line(version: int) -> str:
+    """Write `data.preparation`."""
     return f"preparation = {version}  # the version of the rules by which files become inputs\n"

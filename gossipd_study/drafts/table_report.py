@@ -51,7 +51,7 @@ def describe(table: Table, file_name: str, own: OwnTable | None = None) -> Repor
     """Report each column's heading, the kind that a draft would give it, and its values."""
     own = own or OwnTable()
     report = _report_on_rows(table, file_name)
-    report.fits = not any(note.is_clear for note in second_headers_in(table.notes))  # as in a draft
+    report.fits = not any(note.is_misread for note in second_headers_in(table.notes))
     # The settings of a daemon may be for another table.
     report.add_findings(
         suffixed(message, " here") for message in unknown_columns(table.columns, own)

@@ -67,6 +67,8 @@ class Dataset:
     """Whether images that were not uint8 had values up to 255, which were scaled to [0, 1]."""
     messages: tuple[Message, ...] = ()
     """What the owner should know about the data."""
+    misread: LearnerError | None = field(default=None, compare=False)
+    """Why a table has misread rows, if the job's preparation is too old to refuse them."""
     preparation: int = UNNAMED
     depends_on_preparation: bool = False
     """Whether versions 1 and 2 of the preparation give different inputs."""

@@ -105,6 +105,7 @@ def read_and_split(
         records=records,
         inputs=raw.inputs,
         messages=tuple(map(Message.of, (*raw.notes, *notes, *result.notes))),
+        misread=raw.misread,
         look=raw.look,
         normal=raw.normal,
         have_pixels=have_pixels and preparation >= AS_SEEN,

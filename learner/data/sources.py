@@ -96,6 +96,7 @@ class Raw:
     # For a table: the rows in which each column is empty.
     empty: Mapping[str, Any] = field(default_factory=dict)
     rows_without_target: int = 0
+    misread: LearnerError | None = None  # See `Dataset.misread`.
 
 
 def read(
@@ -202,7 +203,9 @@ def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) 
     else:
         table = tables.of_numbers(path, data, own)
     x, y = (torch.from_numpy(array) for array in (table.x, table.y))
-    raw = Raw(x, y, names=table.classes, inputs=table.inputs, notes=table.notes)
+    raw = Raw(
+        x, y, names=table.classes, inputs=table.inputs, notes=table.notes, misread=table.misread
+    )
     if (converted := table.by_columns) is None:  # plain numbers give nothing more
         return raw
     if picture_columns(data.columns):  # some cells name the files of pictures

@@ -5,6 +5,9 @@ evaluate the model on records that trained it. So the run's folder stores the hi
 (`learner.data.held_out.history`). `Past` is the history that was found at the start. A run that
 continues the model of an earlier run inherits that run's history.
 
+Earlier releases trained on a table with misread rows. Such a run goes on while its data stay the
+same. Every other run is refused, whichever version of the preparation its job names.
+
 This module also decides whether this peer's site may train an intercept of its own.
 """
 
@@ -70,6 +73,9 @@ class RunData:
         self.dataset, self._unwritten = data.load_job_for_run(
             job, command.source, command.data_dir, own, self._past, setting
         )
+        has_other_data = self._past.is_new or self._past.is_inherited or self.dataset.changed
+        if self.dataset.misread is not None and has_other_data:
+            raise self.dataset.misread
         self.dataset = replace(self.dataset, site=command.site)
         self.notes = (*self.dataset.notes, *data.privacy_notes(job, self.dataset))
         # Other sites see an intercept, and it reveals the site's base rate. So a site gets none if

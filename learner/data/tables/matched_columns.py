@@ -18,6 +18,7 @@ from learner.data.tables import events, groups, losses, picture_paths, suspicion
 from learner.data.tables.absent_columns import ABSENT, WITHOUT, absence_problem
 from learner.data.tables.converting import Conversion, Problem
 from learner.data.tables.files.cells import Cells, Mask
+from learner.data.tables.files.per_cent import two_scales
 from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.forms import for_column
 from learner.data.tables.own_codes import in_jobs_words, without_words
@@ -67,6 +68,9 @@ def read_column(
     is_measured = column.kind == "number" and column.spread and not conversion.problems
     if is_measured and (amounts := unread_amounts(original, values)):
         fitted.questions.append(Problem(name, amount_question(name, amounts), reasons.UNCLEAR))
+    # From the preparation CHECKED on, such a column is `unclear`, and is not read at all.
+    if is_measured and (question := two_scales(cells)):
+        fitted.questions.append(Problem(name, question, reasons.UNCLEAR))
     # Keep the texts that are needed later: those of columns that the model reads as written, and a
     # category's values that the job does not list.
     if column.kind in rules.WRITTEN:

@@ -8,6 +8,8 @@ Rules kept here:
   stay with the owner;
 - a column that is missing, or has another unit or other classes, is a problem. An empty input
   column, or a few cells that cannot be read, are missing values, and get a note (`converting`);
+- rows that are known to be misread are a problem from the preparation CHECKED on. Earlier versions
+  note them, so that a stored run goes on. `learner.session.held_out` lets no new run begin on them;
 - every row, cell and column is used, or is in the account (`losses`);
 - other owners learn which column does not fit, and nothing from its cells.
 """
@@ -20,6 +22,7 @@ from dataclasses import replace
 import numpy
 
 from gossipd.inputs import columns as rules
+from gossipd.inputs.preparation import CHECKED
 from gossipd.inputs.units import unit_in
 from gossipd.messages import Message, Remedy
 from learner.data.account import Lost
@@ -80,8 +83,8 @@ def fit(
       Only then are groups read, and stops reported;
     - `is_strict`: a stop is a problem. Otherwise it is a note, because jobs of earlier releases
       train in spite of it;
-    - `can_ask`: the caller can ask the owner, so a question is a problem. Otherwise it is a note,
-      so that a stored job goes on.
+    - `can_ask`: the caller can ask the owner, so a question is a problem in every version of the
+      preparation.
     """
     own = own or OwnTable()
     fitted = MatchedTable(columns)
@@ -105,8 +108,6 @@ def fit(
     table.columns = as_meant(table.columns, own)
     by_heading = {heading: columns[name] for name, heading in pairs.items()}
     fitted.qualifier_doubts = qualifier_doubts(table.columns, by_heading, own)
-    for doubt in fitted.qualifier_doubts:
-        fitted.note("", doubt.question())
     own = without_qualifier_answers(own, list(table.columns))
     losses.count_reading(fitted.account, table)
     # A time to an event is computed from up to three columns (`read_time`). Keep their cells,
@@ -146,17 +147,35 @@ def fit(
     # The time's columns are used even if the job marks them as left out, so do not list them.
     present = [name for name in columns if pairs.get(name) in headings and name not in time_cells]
     _complete_account(fitted, present, rows_without_time)
-    if can_ask:
-        fitted.problems += fitted.questions
-        for note in second_headers_in(table.notes):
-            if note.is_clear:
-                fitted.problems.insert(0, Problem("", note.message, reasons.UNCLEAR))
-    elif is_split:
-        for question in fitted.questions:
-            fitted.note(question.column, question.message)
+    must_answer = can_ask or (is_split and table.preparation >= CHECKED)
+    _report_questions(fitted, table, must_answer=must_answer, is_split=is_split)
     if is_split:
         _report_stops(fitted, len(table), is_strict=is_strict)
     return fitted
+
+
+def _report_questions(
+    fitted: MatchedTable, table: Table, *, must_answer: bool, is_split: bool
+) -> None:
+    """Add the questions on the whole table to those on its columns, and report all of them."""
+    if is_split and not must_answer:
+        for question in fitted.questions:
+            fitted.note(question.column, question.message)
+    for doubt in fitted.qualifier_doubts:
+        if doubt.is_misread:
+            fitted.questions.append(Problem("", doubt.question(), reasons.UNCLEAR))
+        if not (doubt.is_misread and must_answer):
+            fitted.note("", doubt.question())
+    # The table's own notes have these already.
+    second_headers = [
+        Problem("", note.message, reasons.UNCLEAR)
+        for note in second_headers_in(table.notes)
+        if note.is_misread
+    ]
+    if must_answer:
+        # A second header may be the cause of the other problems, so it comes first.
+        fitted.problems = [*second_headers, *fitted.problems, *fitted.questions]
+    fitted.questions[:0] = second_headers
 
 
 def _note_unused_settings(

@@ -1,7 +1,8 @@
 """Asks an owner about cells that change what other columns mean, such as a second unit.
 
 A *qualifier* is a column with a measurement's units, or with the status of a form of checkboxes.
-The owner answers by giving the cell a meaning in `own.values`. Until then nothing is converted.
+The owner answers by giving the cell a meaning in `own.values`. Until then nothing is converted,
+and a table with a second unit is refused.
 """
 
 from __future__ import annotations
@@ -58,6 +59,12 @@ class QualifierDoubt:
         if self.unit:
             return f"{columns} has numbers in the unit {self.cell}, which count as {self.unit}"
         return f"the boxes {columns} count as no also in incomplete forms without any tick"
+
+    @property
+    def is_misread(self) -> bool:
+        """Whether the table itself says that numbers are in another unit than they are read in."""
+        are_units = is_unit(self.cell) and is_unit(self.unit)
+        return are_units and bool(self.qualified) and not self.is_by_position
 
     @property
     def obstacle(self) -> str:

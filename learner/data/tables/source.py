@@ -51,6 +51,7 @@ class TableSamples:
     classes: tuple[str, ...] = ()
     inputs: tuple[str, ...] = ()  # the names of the inputs, if the job does not have them
     notes: tuple[Message, ...] = ()
+    misread: LearnerError | None = None  # the error for rows that this preparation only notes
     by_columns: Samples | None = None  # further results, if the job describes its columns
 
 
@@ -85,8 +86,14 @@ def by_columns(
         raise LearnerError("data", f"{source}: {error}", UNREADABLE) from None
     predicted = [column for column in wanted.values() if column.predict]
     classes = predicted[0].classes if len(predicted) == 1 else ()
+    misread = does_not_fit(source, fitted.questions, own, notes=()) if fitted.questions else None
     return TableSamples(
-        converted.x, converted.y, classes, notes=_notes(table, fitted), by_columns=converted
+        converted.x,
+        converted.y,
+        classes,
+        notes=_notes(table, fitted),
+        misread=misread,
+        by_columns=converted,
     )
 
 
@@ -97,9 +104,10 @@ def does_not_fit(
     their cause, so it is named first.
     """
     messages = [note.message for note in second_headers_in(notes)]
-    messages += [problem.with_column() for problem in problems[:SHOWN_PROBLEMS]]
-    if len(problems) > SHOWN_PROBLEMS:
-        messages.append(Message(f"and {len(problems) - SHOWN_PROBLEMS} more"))
+    unsaid = [problem for problem in problems if problem.message not in messages]
+    messages += [problem.with_column() for problem in unsaid[:SHOWN_PROBLEMS]]
+    if len(unsaid) > SHOWN_PROBLEMS:
+        messages.append(Message(f"and {len(unsaid) - SHOWN_PROBLEMS} more"))
     message = chained(messages).prefixed(
         f"{source} does not fit the job. ", page=f"{source} does not fit the study. "
     )

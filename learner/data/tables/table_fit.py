@@ -40,7 +40,8 @@ class MatchedTable:
     keys: Digests | None = None  # a hash of each row, if its pictures identify it
     account: Account = field(default_factory=Account)
     stops: list[losses.Stop] = field(default_factory=list)
-    # Questions about cells such as "90+", which state an amount but are no number.
+    # Questions that the owner must answer before training, because rows are misread: a second
+    # header, unit or scale, or cells such as "90+". Each is among the problems or the notes too.
     questions: list[Problem] = field(default_factory=list)
     qualifier_doubts: list[QualifierDoubt] = field(default_factory=list)  # each has a note too
     emptied: list[str] = field(default_factory=list)  # inputs that have values only in dropped rows

@@ -130,6 +130,7 @@ class Data:
             preparations.REDUCED: 19,
             preparations.SPACED: 21,
             preparations.SUBHEADINGS: 23,
+            preparations.CHECKED: 26,
         },
     )
 

@@ -5,7 +5,9 @@ import csv
 import numpy
 import pytest
 
+from cli.gossipd import main
 from gossipd.inputs.columns import plain
+from gossipd.inputs.preparation import SUBHEADINGS
 from gossipd_study.drafts.cell_doubts import table_questions
 from gossipd_study.drafts.column_draft import job_columns
 from gossipd_study.drafts.columns import apply_own_settings, drafted_columns
@@ -278,3 +280,19 @@ def test_the_work_on_headings_grows_like_the_number_of_columns_of_units(table, m
         return len(normalized)
 
     assert 0 < work(20) <= 2 * work(10)
+
+
+def test_init_and_training_stop_at_a_second_unit_until_it_is_answered(table, tmp_path):
+    lab = table(glucose=MIXED, glucose_unit=UNITS)
+    job, _ = found(lab)
+    (problem,) = fit(lab.copy(), job).problems
+    assert "in the unit mmol/L, which count as mg/dL" in str(problem)
+    stored = fit(read(str(tmp_path / "t.csv"), preparation=SUBHEADINGS), job)
+    assert not stored.problems
+    assert problem.message in [note.message for note in stored.notes]
+
+    init = ["init", str(tmp_path / "job"), "--data", str(tmp_path / "t.csv"), "--predict", "died"]
+    assert main(init) != 0
+    assert not (tmp_path / "job" / "job.toml").exists()
+    assert main([*init, "--recode", "glucose_unit:mmol/L=18 x mg/dL"]) == 0
+    assert "preparation = 8" in (tmp_path / "job" / "job.toml").read_text()

@@ -283,7 +283,8 @@ def test_what_goes_in_is_used_or_is_in_the_account(site, seed):
     y = drawn(["alive", "dead"] if time else chance.choice(POOLS[4:]), marks[:4])
     job = site.write(y=y, days=drawn(DAYS, marks[:5]), **cells).draft(time=time)
     found = site.fit()
-    assert not found.problems
+    assert all("7 or 8" in str(problem) for problem in found.problems)
+    assert found.problems == found.questions
     for account in (site.account, found.account):
         unused = {name for name in site.cells if job[name].kind in UNSEEN}
         assert {loss.name for loss in account.of(Lost.COLUMNS)} == unused

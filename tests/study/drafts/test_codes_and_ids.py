@@ -12,7 +12,6 @@ from gossipd.launch import module_command
 from gossipd_study.choices import Choices
 from gossipd_study.drafts.column_draft import as_toml, job_columns
 from gossipd_study.drafts.columns import drafted_columns
-from gossipd_study.drafts.model_draft import preparation_line
 from gossipd_study.drafts.proposals import propose
 from gossipd_study.drafts.proposals.doubts import doubts_about
 from gossipd_study.drafts.report import OPEN_QUESTIONS
@@ -297,7 +296,6 @@ def test_a_space_between_thousands_is_read(table, space, mark, delimiter):
     amounts = AGES * 17 + (0.125 if mark else 0)
     cells = [f"{amount:_}".replace("_", space).replace(".", mark) for amount in amounts]
     spaced = table(x=cells, died=DIED, delimiter=delimiter)
-    assert "preparation = 6" in preparation_line(spaced.needed_preparation)
     assert fit(spaced, job_columns(drafted(spaced))).values["x"].tolist() == amounts.tolist()
 
 
@@ -322,7 +320,6 @@ def test_an_earlier_job_reads_as_it_did_whatever_it_could_train_on(table):
     assert (many.problems, many.values["x"][:2].tolist()) == ([], [1200, 900])
     bands = {"x": Column("category", values=("900", "1 200"))} | OUTCOME
     assert fit(table(x=cycled("1 200", "900"), died=DIED, preparation=5), bands).values["x"][0] == 1
-    assert "preparation = 5" in preparation_line()
 
 
 def test_the_flags_of_the_questions_answer_them(table, tmp_path, monkeypatch):

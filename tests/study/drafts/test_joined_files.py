@@ -88,9 +88,10 @@ def test_so_do_the_names_in_another_spelling(line):
         drafted()
 
 
-def test_a_line_with_most_of_the_names_is_asked_about():
+def test_so_does_a_line_with_most_of_the_names():
     write([NAMES, *records(60), ["crea", "age", "sex", "outcome"], *records(40, SWAPPED)])
-    assert "(line 62), so the rows below are misread: age as creatinine" in drafted()[1]
+    with pytest.raises(LearnerError, match=r"\(line 62\), so .* misread: age as creatinine"):
+        drafted()
 
 
 def test_a_first_part_that_is_taken_for_a_preamble_is_asked_about():
@@ -280,12 +281,16 @@ def test_the_refusal_of_a_longer_part_names_its_header(lines):
 
 
 @pytest.mark.parametrize("separator", [",", "xlsx"])
-def test_names_in_other_words_are_asked_about(separator):
+def test_names_in_other_words_stop_a_draft(separator):
     german = ["Kreatinin", "Alter", "Geschlecht", "Ausgang"]
     write([NAMES, *records(100), german, *records(100, SWAPPED)], separator)
     question = "words in all columns of numbers (line 102)"
-    assert question in drafted()[1]
-    assert question in checked()[1]
+    with pytest.raises(LearnerError) as refusal:
+        drafted()
+    assert question in str(refusal.value)
+    fits, text = checked()
+    assert not fits
+    assert question in text
     assert len(read("ward")) == 201
 
 

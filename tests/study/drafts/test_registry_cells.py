@@ -2,6 +2,7 @@
 
 import pytest
 
+from gossipd.inputs.preparation import NEWEST, SUBHEADINGS
 from gossipd_study.choices import Choices
 from gossipd_study.drafts.column_draft import job_columns
 from gossipd_study.drafts.columns import drafted_columns
@@ -18,14 +19,14 @@ ROWS = 120
 def table(tmp_path):
     """Write a table whose first three ages are `oldest`."""
 
-    def write(oldest="89", **further):
+    def write(oldest="89", preparation=NEWEST, **further):
         lines = [",".join(["age", "died", *further])]
         for row in range(ROWS):
             age = oldest if row < 3 else 40 + row * 7 % 50
             cells = [age, "yes" if row % 3 else "no", *(make(row) for make in further.values())]
             lines.append(",".join(map(str, cells)))
         (tmp_path / "a.csv").write_text("\n".join(lines), encoding="utf-8")
-        return read(str(tmp_path / "a.csv"))
+        return read(str(tmp_path / "a.csv"), preparation=preparation)
 
     return write
 
@@ -39,13 +40,14 @@ def drafted(table, own=None, **kinds):
 )
 def test_a_cell_that_may_mean_an_amount_is_a_question(table, cell):
     columns = job_columns(drafted(table()))
-    assert f"{cell} (3 rows)" in str(drafted(table(cell))["age"].unread_amounts)
+    assert f"{cell} (3 rows)" in str(drafted(table(cell))["age"].stops)
     assert "may mean an amount" in "".join(describe(table(cell), "a.csv").lines())
     assert not compare(table(cell), "a.csv", columns, OwnTable()).fits
     doubts = doubts_about("age", table(cell).columns["age"], columns["age"], {})
     assert [doubt.cell for doubt in doubts] == [cell]
 
-    stored_job = fit(table(cell), columns)
+    assert "may mean an amount" in str(fit(table(cell), columns).problems)
+    stored_job = fit(table(cell, SUBHEADINGS), columns)
     assert not stored_job.problems
     assert "may mean an amount" in str(stored_job.notes)
 
@@ -53,12 +55,12 @@ def test_a_cell_that_may_mean_an_amount_is_a_question(table, cell):
     assert fit(table(cell), columns, as_number).values["age"][0] == 90
     for own in (as_number, OwnTable(missing={"age": [cell]})):
         assert compare(table(cell), "a.csv", columns, own).fits
-        assert not drafted(table(cell), own)["age"].unread_amounts
+        assert not drafted(table(cell), own)["age"].stops
 
 
 @pytest.mark.parametrize("cell", [">89", "≥90", "<5", "unknown", "haemolysed", "NA", "7..5"])
 def test_limits_and_missing_values_are_no_question(table, cell):
-    assert not drafted(table(cell))["age"].unread_amounts
+    assert not drafted(table(cell))["age"].stops
     assert compare(table(cell), "a.csv", job_columns(drafted(table())), OwnTable()).fits
 
 

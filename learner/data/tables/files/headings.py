@@ -48,10 +48,6 @@ MAX_SUBHEADINGS = 8  # all later rows are surely records, and show what the colu
 MIN_CONTRADICTIONS = 2
 
 
-class SubheadingsNote(LeftOutNote):
-    """Says that subheadings are left out. A job for such a table needs the version SUBHEADINGS."""
-
-
 @dataclass(frozen=True, slots=True)
 class Start:
     """How a table begins."""
@@ -83,7 +79,7 @@ def find_start(rows: Sequence[Row], preparation: int) -> Start:
         if preparation >= SUBHEADINGS:
             first_record += len(subheadings)
             names = _with_options(names, subheadings[0])
-            notes.append(SubheadingsNote(f"headings below the column names are left out ({lines})"))
+            notes.append(LeftOutNote(f"headings below the column names are left out ({lines})"))
         else:
             notes.append(f"further headings seem to be read as records ({lines}): delete them")
     if doubtful:

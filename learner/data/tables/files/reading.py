@@ -11,7 +11,7 @@ Rules kept here:
 - a table beyond the limits in `sizes` is refused before it is read;
 - empty rows, a row with sums below the table, and repeated lines of names are left out, with a
   note that names their lines. A line of names that differs from the header stays, with a note
-  (`second_headers`).
+  (`second_headers`) for which `matching` refuses the table.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.columns import NONE, is_missing
-from gossipd.inputs.preparation import NEWEST, SPACED, SUBHEADINGS
+from gossipd.inputs.preparation import CHECKED, NEWEST, SPACED
 from gossipd.messages import Message
 from learner.data.disk import limited
 from learner.data.tables.files import (
@@ -52,7 +52,6 @@ from learner.data.tables.files.cells import (
     number_text,
 )
 from learner.data.tables.files.codebook import Codebook
-from learner.data.tables.files.headings import SubheadingsNote
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
     LeftOutNote,
@@ -69,6 +68,7 @@ from learner.data.tables.files.notation import (
     plain_numbers,
     tidy,
 )
+from learner.data.tables.files.per_cent import two_scales
 from learner.data.tables.files.text_form import table_rows
 from learner.job.columns import OwnTable
 
@@ -102,9 +102,7 @@ class Table:
     chunks: Callable[[], Iterator[Table]] | None = None
     # The columns that the file stores as durations.
     durations: set[str] = field(default_factory=set)
-    # The version of the preparation that a job needs for this table, if it has subheadings or
-    # numbers such as 1 234; else 0.
-    needed_preparation: int = 0
+    preparation: int = NEWEST  # the version by which it was read
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -192,7 +190,7 @@ def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_chunks
 def _workbook(packed: packing.Packed, preparation: int) -> Contents:
     """Read the table in a workbook's sheet, without any titles above it. Raises Unclear."""
     try:
-        filled = workbooks.filled_rows(packed)
+        filled = workbooks.filled_rows(packed, preparation)
     except limited.Refused as error:
         raise Unclear(Message.of(error)) from None
     rows = dict(filled)
@@ -222,6 +220,8 @@ class _AsTexts(Sequence[str]):
 
     def __getitem__(self, place: Any) -> Any:
         cell = _sheet_cell(self._cells[place])
+        if isinstance(cell, Typed):
+            return cell.removesuffix("%")  # a per cent must not be taken for a heading
         return number_text(cell) if isinstance(cell, float) else str(cell)
 
 
@@ -297,12 +297,13 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
         contents.lines,
         codebook=contents.codebook,
         durations=contents.durations,
+        preparation=preparation,
     )
-    if any(isinstance(note, SubheadingsNote) for note in notes):
-        table.needed_preparation = SUBHEADINGS
-    elif spaced:
-        table.needed_preparation = SPACED
     _drop_superfluous_rows(table, contents)
+    if preparation >= CHECKED:
+        for name, cells in table.columns.items():
+            if question := two_scales(cells):
+                unclear.setdefault(name, question)
     table.notes += second_headers.among_records(table.named_columns(), table.places)
     return table
 

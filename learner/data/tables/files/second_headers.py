@@ -6,18 +6,18 @@
     0.9,64,home
 
 An exact copy of the header is harmless, and `reading` leaves it out. Any other second header only
-gets a note here, because stored jobs must keep their rows. Drafts and checks stop if the note
-`is_clear`.
+gets a note here, because stored jobs must keep their rows. The note `is_misread` if that header and
+the rows below it are read as records. Drafts, checks and training then stop (`matching`).
 
 Rules kept here:
-- a second header has most of the names, in any order and spelling. It is clear if it has all;
+- a second header has most of the names, in any order and spelling;
 - names that are numbers do not count, since records have numbers too;
 - a name is no evidence in a column whose records have it as a value, as where people name each
   other;
 - a part with other columns or another separator is left out, as a preamble or a footer. If records
   follow its names, the owner is asked, because it may also be a summary;
-- a line without any of the names is asked about if it has words in all columns of numbers, and no
-  value of a record in the others.
+- a line without any of the names is a second header if it has different words in all columns of
+  numbers, and no value of a record in the others.
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ class SecondHeaderNote(str):
     """A note on a second header. `message` has the same text."""
 
     message: Message
-    is_clear: bool  # whether the table is surely misread
+    is_misread: bool  # if not, the other part is left out
 
-    def __new__(cls, message: Message, is_clear: bool = False) -> SecondHeaderNote:
+    def __new__(cls, message: Message, is_misread: bool = False) -> SecondHeaderNote:
         note = super().__new__(cls, message)
         note.message = Message.of(message)
-        note.is_clear = is_clear
+        note.is_misread = is_misread
         return note
 
 
@@ -76,7 +76,7 @@ def above_records(rows: Sequence[Row], header: Row) -> list[SecondHeaderNote]:
         if not has_all_names or not (moved := _moved(header.cells, row.cells, names)):
             continue
         if row.begin > header.begin:
-            return [_reordered(f"line {row.begin}", moved, is_clear=True)]
+            return [_reordered(f"line {row.begin}", moved)]
         finding = (
             f"line {row.begin} has the column names of line {header.begin} in another order, and"
             " the rows between them are left out"
@@ -158,12 +158,11 @@ def among_records(
     # Describe the first line that moves a column, or else the first line.
     rows = numpy.flatnonzero(is_header)
     lines = list(zip(*(cells.only(rows) for cells in columns.values()), strict=True))
-    is_clear = any(Counter(_plain_names(line)) >= names for line in lines)
     for line in lines:
         if moved := _moved(list(columns), line, names):
-            return [_reordered(places(is_header), moved, is_clear=is_clear)]
+            return [_reordered(places(is_header), moved)]
     finding = f"column names stand among the records, and are read as one ({places(is_header)})"
-    return [SecondHeaderNote(Message(finding, COMPARE), is_clear)]
+    return [SecondHeaderNote(Message(finding, COMPARE), is_misread=True)]
 
 
 def _in_other_words(
@@ -200,7 +199,8 @@ def _in_other_words(
     finding = (
         f"a row has words in all columns of numbers ({places(is_header)}), and is read as a record"
     )
-    return [SecondHeaderNote(Message(finding, f"if these are column names, {COMPARE}"))]
+    message = Message(finding, f"if these are column names, {COMPARE}", "else empty these cells")
+    return [SecondHeaderNote(message, is_misread=True)]
 
 
 def _is_word(text: str) -> bool:
@@ -251,9 +251,9 @@ def _moved(headings: Sequence[str], line: Sequence[str], names: Collection[str])
     ]
 
 
-def _reordered(lines: str, moved: Sequence[str], *, is_clear: bool) -> SecondHeaderNote:
+def _reordered(lines: str, moved: Sequence[str]) -> SecondHeaderNote:
     finding = (
         f"the column names stand again in another order ({lines}), so the rows below are misread:"
         f" {named(moved, 3)}"
     )
-    return SecondHeaderNote(Message(finding, REORDER), is_clear)
+    return SecondHeaderNote(Message(finding, REORDER), is_misread=True)

@@ -9,24 +9,30 @@ from __future__ import annotations
 
 import datetime
 import sys
+import zipfile
+from collections.abc import Container
+from decimal import Decimal
 from typing import IO, TYPE_CHECKING, Any
+from xml.etree.ElementTree import ParseError
 
 from gossipd.inputs.limits import amount
+from gossipd.inputs.preparation import CHECKED
 from gossipd.messages import Message, Remedy
 from learner.data.disk import limited
 from learner.data.disk.limited import Refused
 from learner.data.disk.zip_files import ZipRefused, open_zip
+from learner.data.tables.files.per_cent_formats import Place, per_cent_cells
 
 if TYPE_CHECKING:
     from learner.data.tables.files.packing import Packed
 
-# A row's number, from 1, and its cells. A date, a time or a truth value is sent as a list with one
-# text, to tell it from an ordinary text.
+# A row's number, from 1, and its cells. A date, a time, a truth value or a per cent is sent as a
+# list with one text, to tell it from an ordinary text.
 SheetRow = tuple[int, list[float | int | str | list[str]]]
 CELL_BYTES = 32  # the memory of one cell in calamine
 
 
-def filled_rows(packed: Packed) -> list[SheetRow]:
+def filled_rows(packed: Packed, preparation: int) -> list[SheetRow]:
     """Return the rows that are not empty, from the sheet that the owner named, or else from the
     only sheet that has rows. Raises Refused (with a message for the owner), Unclear, OSError.
     """
@@ -34,7 +40,12 @@ def filled_rows(packed: Packed) -> list[SheetRow]:
         # This starts the child, which calls `_read`. `whole()` is the file's path, or its unpacked
         # bytes if it is compressed.
         rows = limited.answer_of(
-            __name__, packed.whole(), packed.allowed_bytes, packed.name, packed.sheet
+            __name__,
+            packed.whole(),
+            packed.allowed_bytes,
+            packed.name,
+            packed.sheet,
+            str(preparation),
         )
     except MemoryError:
         raise Refused(
@@ -54,7 +65,9 @@ def _unreadable(reason: object) -> str:
     return f"is no readable workbook ({limited.in_one_line(reason)}); save it as .csv"
 
 
-def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[SheetRow]:
+def _read(
+    file: IO[bytes], allowed_bytes: int, name: str, wanted: str, preparation: str
+) -> list[SheetRow]:
     """The child's part of `filled_rows`. `wanted` is the sheet's name or '', and `name` is the
     file's name, for messages. Raises Refused, MemoryError.
     """
@@ -64,8 +77,7 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
     rows: list[SheetRow] = []
     try:
         # Most formats are zip archives. Opening one checks that it is not too large when unpacked.
-        if file.read(2) == b"PK":
-            open_zip(file, allowed_bytes).close()
+        archive = open_zip(file, allowed_bytes) if file.read(2) == b"PK" else None
         file.seek(0)
         book = CalamineWorkbook.from_filelike(file)
         if wanted and wanted not in book.sheet_names:
@@ -77,7 +89,9 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
             if sheet.end is not None and sheet.end[0] > 0:
                 filled.append(sheet_name)
                 # A second sheet with rows is an error (see below), so then no rows are needed.
-                rows = _rows(sheet, allowed_bytes) if len(filled) == 1 else []
+                if len(filled) == 1:
+                    per_cents = _per_cents(archive, sheet_name, int(preparation))
+                    rows = _rows(sheet, allowed_bytes, per_cents)
             del sheet  # free it before the next sheet takes memory
     except ZipRefused as error:
         raise Refused(Message(f"{error}", "save it as .csv")) from error
@@ -97,7 +111,17 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
     return rows
 
 
-def _rows(sheet: Any, allowed_bytes: int) -> list[SheetRow]:
+def _per_cents(archive: zipfile.ZipFile | None, sheet: str, preparation: int) -> set[Place]:
+    """Return the places of the cells that are read as per cent. Raises Refused."""
+    if archive is None or preparation < CHECKED:
+        return set()
+    try:
+        return per_cent_cells(archive, sheet)
+    except (KeyError, ValueError, ParseError, zipfile.BadZipFile) as error:
+        raise Refused(_unreadable(f"its formats are damaged: {error}")) from error
+
+
+def _rows(sheet: Any, allowed_bytes: int, per_cents: Container[Place]) -> list[SheetRow]:
     """Return the rows that are not empty. calamine omits empty columns on the left, so each row is
     padded to begin at column A. This raises MemoryError itself if the rows are too large, because
     some systems cannot limit a process.
@@ -111,10 +135,19 @@ def _rows(sheet: Any, allowed_bytes: int) -> list[SheetRow]:
     for number, cells in enumerate(sheet.iter_rows(), 1):  # also the empty rows above
         if number > first_row and cells.count("") < len(cells):
             plain = [cell if type(cell) in (float, int, str) else _other(cell) for cell in cells]
-            rows.append((number, [""] * (width - len(plain)) + plain))
+            padded = [""] * (width - len(plain)) + plain
+            for index, cell in enumerate(padded if per_cents else ()):
+                if (number, index + 1) in per_cents and isinstance(cell, int | float):
+                    padded[index] = [_per_cent_text(cell)]
+            rows.append((number, padded))
             if len(rows) * width * CELL_BYTES > allowed_bytes:
                 raise MemoryError
     return rows
+
+
+def _per_cent_text(fraction: float) -> str:
+    """'55%' for 0.55, without the rounding error of 0.55 * 100."""
+    return f"{Decimal(repr(fraction)).scaleb(2):f}%"
 
 
 def _other(cell: Any) -> str | list[str]:

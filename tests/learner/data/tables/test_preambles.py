@@ -87,7 +87,6 @@ def test_subheadings_are_left_out_with_a_note(tmp_path, above, below):
     assert (list(table.columns), len(table)) == (NAMES, len(ROWS))
     assert table.lines[0] == len(above) + len(below) + 2
     assert "headings below the column names are left out" in table.notes[-1]
-    assert table.needed_preparation == 7
 
 
 @pytest.mark.cold
@@ -116,7 +115,7 @@ def test_a_stored_job_keeps_subheadings_as_records_and_says_so(tmp_path, prepara
 def test_an_odd_first_record_is_no_subheading(tmp_path, first):
     table = written(tmp_path, [NAMES, first, *ROWS, ["Sy", "f", "", "", ""]], ",")
     assert len(table) == len(ROWS) + 2
-    assert not table.needed_preparation
+    assert not any("left out" in note for note in table.notes)
 
 
 SURVEY = [[30 + n, ["yes", "no"][n % 2], ["Headache", "", ""][n % 3], n % 7] for n in range(30)]
@@ -138,7 +137,7 @@ def test_contradicted_columns_outweigh_a_cell_that_fits(tmp_path, below):
     lines = [["age", "died", "Q3", "Q4"], *below, *SURVEY]
     table = written(tmp_path, lines, ",")
     assert list(table.columns) == lines[0]
-    assert (len(table), table.needed_preparation) == (len(SURVEY), 7)
+    assert len(table) == len(SURVEY)
 
 
 def test_a_line_that_may_be_a_record_or_a_subheading_is_named(tmp_path):
