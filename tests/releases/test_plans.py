@@ -12,7 +12,10 @@ from tests.releases.test_studies import LIMIT_S
 pytestmark = pytest.mark.gate
 
 WITH_PLANS = [release.commit for release in RELEASES if release.protocol >= 22]
+WITH_SLICES = [release.commit for release in RELEASES if release.protocol >= 25]
+BEFORE_SLICES = [commit for commit in WITH_PLANS if commit not in WITH_SLICES]
 WITH_SCALED_STEPS = ["b7cd5bc0"]  # it scales the rate of every script with SGD
+THREE = ("ann", "bob", "cy")
 WEIGHTS = 20_000
 ROUNDS = 60
 STOPS_IN = 15  # after the overlap of an exchange, and before the next one
@@ -24,12 +27,15 @@ plan = {{ {", ".join(f"{key} = {value}" for key, value in PLAN.items())} }}
 """
 # The owners' losses are |w|²/2 and 4|w − target|²/2. Their sum is lowest at 0.8 target, and `error`
 # is the relative distance from there. Plain averaging would end with an error of 0.11.
+# A third owner, cy, has its own optimum there.
 SCRIPT = f"""
 import hashlib, json, sys, threading
 import torch, gossipd
 
 target = torch.randn({WEIGHTS}, generator=torch.Generator().manual_seed(0))
 curvature, optimum = (1, 0) if "ann" in sys.argv else (4, target)
+if "cy" in sys.argv:
+    optimum = 0.8 * target
 model = torch.nn.Linear({WEIGHTS}, 1, bias=False)
 torch.nn.init.zeros_(model.weight)
 optimizer = torch.optim.SGD(model.parameters(), 0.04)
@@ -68,6 +74,21 @@ def is_compressed(row):
     return PLAN.items() <= (row.get("plan") or {}).items() and 0 < row["bytes_received"] < WEIGHTS
 
 
+def check_one_final_model(scripts):
+    outcomes = [outcome_of(script)[0] for script in scripts]
+    assert len({outcome["end"]["digest"] for outcome in outcomes}) == 1
+    assert outcomes[0]["end"]["error"] < 0.07
+    return outcomes
+
+
+def check_compressed(peer, *, after, partners):
+    """All exchanges after this round follow the plan, but for the last one, which has more bits."""
+    exchanges = [row for row in history_of(peer) if not row.get("exchange_round")]
+    later = [row for row in exchanges if after < row["round"] < ROUNDS - 1]
+    assert later
+    assert [row for row in later if row["mixed"] != partners or not is_compressed(row)] == []
+
+
 @pytest.mark.parametrize("order", [("ann", "bob"), ("bob", "ann")], ids=" then ".join)
 @pytest.mark.parametrize("commit", WITH_PLANS)
 def test_a_run_on_slow_lines_is_upgraded_peer_by_peer(network, commit, order, monkeypatch):
@@ -83,8 +104,9 @@ def test_a_run_on_slow_lines_is_upgraded_peer_by_peer(network, commit, order, mo
         assert json.loads(scripts[name].stdout.readline())["round"] == stops[name]
         runs.add(peers[name].call("job.show")["run"])
         before = history_of(peers[name])
-        assert is_compressed(before[-1]) == (name == first)
-        if name == second:
+        # Today's program compresses only beside a release that has slices.
+        assert is_compressed(before[-1]) == (name == first or commit in WITH_SLICES)
+        if name == second and commit in BEFORE_SLICES:
             assert second in peers[first].call("train.status")["time"]["whole_models"]
         stop(peers[name].process)
         stop(scripts[name])
@@ -92,23 +114,31 @@ def test_a_run_on_slow_lines_is_upgraded_peer_by_peer(network, commit, order, mo
         scripts[name] = network.script(peers[name], TODAY, name)
 
     outcomes = [outcome_of(script)[0] for script in scripts.values()]
+    # With slices, timing decides whose joint state survives a restart: the error is 0.035 to 0.071.
+    max_error = 0.09 if commit in WITH_SLICES else 0.07
     for outcome in outcomes:
         assert outcome["start"]["error"] < 0.3
-        assert outcome["end"]["error"] < 0.07
+        assert outcome["end"]["error"] < max_error
     assert outcomes[0]["end"]["digest"] == outcomes[1]["end"]["digest"]
     assert {peers[second].call("job.show")["run"]} == runs
     history = history_of(peers[second])
     for then, now in zip(before[:-2], history, strict=False):
         assert then.items() <= now.items()  # a row may gain keys
     exchanges = {row["round"]: row for row in history if not row.get("exchange_round")}
-    assert all(exchanges[number]["mixed"] for number in range(STOPS_IN + 4, stops[second] - 2))
+    between = range(STOPS_IN + 4, stops[second] - 2)
+    if commit in WITH_SLICES:
+        rows = [row for number, row in exchanges.items() if number in between]
+        assert len(rows) == len(between) // PLAN["rounds"]
+        assert all(row["mixed"] and is_compressed(row) for row in rows)
+    else:
+        assert all(exchanges[number]["mixed"] for number in between)
     # The first exchange after a restart has whole models, and the last one has more bits.
     later = [row for number, row in exchanges.items() if stops[second] + 4 < number < ROUNDS - 1]
     assert later
     assert [row for row in later if not is_compressed(row)] == []
 
 
-@pytest.mark.parametrize("commit", WITH_PLANS)
+@pytest.mark.parametrize("commit", BEFORE_SLICES)
 def test_beside_the_release_a_new_run_has_whole_models_and_full_steps(network, commit, monkeypatch):
     monkeypatch.setenv("GOSSIPD_OVERLAY_UPLOAD_LIMIT", "0.5")  # Mbit/s
     job = network.folder / "job.toml"
@@ -120,6 +150,46 @@ def test_beside_the_release_a_new_run_has_whole_models_and_full_steps(network, c
     assert at_ann["digest"] == at_bob["digest"]
     for row in history_of(ann) + history_of(bob):
         assert (row["mixed"], row.get("plan"), row.get("step_factor")) == (1, None, None)
+
+
+@pytest.mark.parametrize("commit", WITH_SLICES)
+def test_beside_a_release_with_slices_a_new_run_compresses(network, commit):
+    (network.folder / "job.toml").write_text(JOB)
+    ann = network.daemon("ann", TODAY, "--job", str(network.folder / "job.toml"))
+    bob = network.daemon("bob", commit, "--join", ann.ticket)
+    check_one_final_model([network.script(ann, TODAY, "ann"), network.script(bob, commit)])
+    for peer in (ann, bob):
+        check_compressed(peer, after=4, partners=1)
+
+
+@pytest.mark.parametrize("upgraded", [THREE, THREE[1:]], ids=["all owners", "two owners"])
+@pytest.mark.parametrize("commit", WITH_SLICES)
+def test_a_sliced_run_that_was_killed_goes_on_to_one_final_model(network, commit, upgraded):
+    (network.folder / "job.toml").write_text(JOB.replace("min_peers = 2", "min_peers = 3"))
+    ann = network.daemon("ann", commit, "--job", str(network.folder / "job.toml"))
+    peers = [ann, *(network.daemon(name, commit, "--join", ann.ticket) for name in THREE[1:])]
+    scripts = [network.script(peer, commit, peer.name, str(STOPS_IN)) for peer in peers]
+    stopped = [json.loads(script.stdout.readline()) for script in scripts]
+    run = ann.call("job.show")["run"]
+    before = history_of(ann)
+    assert is_compressed(before[-1])
+    assert before[-1]["mixed"] == 2
+    stop(peers[0].process, peers[1].process)
+    peers[2].process.kill()  # it has only an earlier checkpoint, if any
+    stop(peers[2].process, *scripts)
+
+    programs = {name: TODAY if name in upgraded else commit for name in THREE}
+    peers = [network.daemon(name, programs[name]) for name in THREE]
+    scripts = [network.script(peer, programs[peer.name], peer.name) for peer in peers]
+    outcomes = check_one_final_model(scripts)
+    for then, outcome in zip(stopped, outcomes, strict=True):
+        assert outcome["start"]["round"] == STOPS_IN - 1  # the first of the turn
+        assert outcome["start"]["error"] == pytest.approx(then["error"], abs=0.1)
+    for then, now in zip(before[:-2], history_of(peers[0]), strict=False):
+        assert then.items() <= now.items()
+    for peer in peers:
+        assert peer.call("job.show")["run"] == run
+        check_compressed(peer, after=STOPS_IN + 4, partners=2)
 
 
 @pytest.mark.parametrize("commit", WITH_SCALED_STEPS)

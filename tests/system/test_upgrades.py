@@ -103,9 +103,7 @@ def test_peers_are_upgraded_one_by_one_while_training_goes_on(upgrades, commit):
 
 @pytest.mark.gate
 @pytest.mark.parametrize("founder", ["old", "new"])
-@pytest.mark.parametrize(
-    "commit", ["10f101a", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7", "b7cd5bc0"]
-)
+@pytest.mark.parametrize("commit", ["10f101a", *COMMITS[COMMITS.index("eed4b687") :]])
 def test_an_old_and_a_new_peer_train_a_job_to_the_end(upgrades, commit, founder):
     programs = {"old": source_of(commit), "new": NEW}
     joiner = "new" if founder == "old" else "old"
@@ -228,9 +226,7 @@ def test_earlier_releases_are_told_to_upgrade_and_do_not_count_for_secure_aggreg
 
 
 @pytest.mark.gate
-@pytest.mark.parametrize(
-    "commit", ["f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7", "b7cd5bc0"]
-)
+@pytest.mark.parametrize("commit", COMMITS[COMMITS.index("f1725ee7") :])
 def test_a_secure_run_goes_on_with_one_peer_upgraded(upgrades, commit):
     job = upgrades.folder / "job.toml"
     before = source_of(commit)

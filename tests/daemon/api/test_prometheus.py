@@ -12,7 +12,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.prometheus import FIGURES, MAX_REPORTED, render
 from overlay.transfer.data_link import Speeds
 from overlay.transport.traffic import Traffic
-from tests.releases.programs import TODAY, source_of
+from tests.releases.programs import COMMITS, TODAY, source_of
 
 SAMPLE = re.compile(r"(gossipd|process)_[a-z_]+(\{([a-z]+=\"[^\"]+\",?)+\})? \S+")
 
@@ -147,10 +147,7 @@ def test_a_resting_job_keeps_its_series_and_has_its_time_when_all_rest(node):
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
-@pytest.mark.parametrize(
-    "commit",
-    ["0396abb", "f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7", "b7cd5bc0", TODAY],
-)
+@pytest.mark.parametrize("commit", [*COMMITS[COMMITS.index("0396abb") :], TODAY])
 def test_the_alert_of_each_release_fires_only_if_a_job_is_late(node, tmp_path, commit):
     tests = []
     for *jobs, is_late in TWO_JOBS:
