@@ -150,13 +150,13 @@ def gather_models(target: Target, folder: Path, **params: Any) -> Any:
 def _check_code_may_run(target: Target) -> None:
     """Raise ControlError if the daemon is reached by a URL, and this machine has no sandbox. The
     job's code was approved for the daemon's machine, and would run unconfined here."""
-    from learner.sandbox.confinement import HAS_SANDBOX  # imported here: few commands need it
+    from learner.sandbox.confinement import not_prevented  # imported here: few commands need it
 
-    if target.url and not HAS_SANDBOX:
+    if target.url and not_prevented():
         raise ControlError(
             REFUSED,
-            "the job brings code, which only Linux can confine; run this command on the daemon's"
-            " machine, without --url",
+            "the job brings code, which only Linux can confine, with Landlock and seccomp; run this"
+            " command on the daemon's machine, without --url",
         )
 
 

@@ -182,7 +182,8 @@ class LearnerSettings:
     code: str = setting(
         "ask",
         "code that a job brings along: ask (it runs once you have read and approved it) or refuse."
-        " Windows and macOS cannot confine it, and refuse it unless this is ask-unconfined",
+        " A machine that cannot confine it (Windows, macOS, Linux without Landlock) refuses it"
+        " unless this is ask-unconfined",
         choices=("ask", "refuse", "ask-unconfined"),
     )
     code_reads: tuple[str, ...] = setting(

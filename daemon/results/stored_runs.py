@@ -35,7 +35,7 @@ from learner.job.references import is_code_reference
 from learner.job.settings import Job
 from learner.programs import ProgramFailed
 from learner.questions import Answer, Question, SavedModel, ScriptFolder
-from learner.sandbox.confinement import Reach, unconfined_refusal
+from learner.sandbox.confinement import Reach, code_refusal
 from learner.schema import SchemaError
 
 # How long to wait for a neighbour to send a job's columns and code, if they are not stored here.
@@ -135,11 +135,6 @@ class StoredRuns:
                 f"run {saved.run} uses {', '.join(names)} of this machine, which this peer's owner"
                 f" does not allow; if you trust it: gossipctl allow {shell.join(names)}"
             )
-        if saved.run != board.own_run and job.brings_code and board.limits.code == "refuse":
-            raise refused(
-                f"run {saved.run} brings code, which this peer's owner refuses; if you trust it,"
-                ' set learner.code = "ask"'
-            )
         evaluation = await self._evaluate_or_export(saved)
         # Check whether the data have changed since the training. `fingerprint` identifies the data
         # that were just read, and the tally has a digest of those that trained the run.
@@ -165,8 +160,7 @@ class StoredRuns:
         config = self._job.config
         job = self._job_of(saved)
         board = self._job.board
-        # Empty unless this system has no sandbox, and the owner does not allow code without one.
-        refusal = unconfined_refusal(board.limits.code, board.limits.file)
+        refusal = code_refusal(board.limits.code, board.limits.file)
         if saved.run != board.own_run and job.brings_code and refusal:
             raise refused(refusal.prefixed(f"run {saved.run} brings code, and "))
         # A job may have only hashes of its columns and code. Get their contents, from a neighbour

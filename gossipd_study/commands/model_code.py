@@ -26,7 +26,7 @@ from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from learner.job.brought_code import check_code, code_hash, is_brought
 from learner.job.data_sources import file_and_selector
 from learner.metadata.checkpoint_metadata import read_metadata
-from learner.sandbox.confinement import Reach, not_prevented, readable_places, unconfined_refusal
+from learner.sandbox.confinement import Reach, code_refusal, not_prevented, readable_places
 
 if TYPE_CHECKING:
     from gossipd.api.approval import BroughtCode
@@ -102,7 +102,7 @@ def _reach(arguments: Arguments, base: str) -> Reach:
     Raises ControlError, SchemaError."""
     flags = {"node.data_dir": arguments.data_dir} if arguments.data_dir else {}
     config = load_config(arguments.config, flags=flags, environ=os.environ)
-    if refusal := unconfined_refusal(config.learner.code, config.file):
+    if refusal := code_refusal(config.learner.code, config.file):
         raise ControlError(REFUSED, refusal.prefixed("the model file contains code, and "))
     records = Path(file_and_selector(arguments.records)[0])
     named = [arguments.file, records, *map(Path, filter(None, (base, *config.learner.code_reads)))]

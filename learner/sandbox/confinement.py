@@ -12,8 +12,8 @@ Rules kept here:
 - every version of Landlock gives the same protection, because the filter adds what a version lacks;
 - `not_prevented` names what this machine cannot prevent, so that the owner knows it before
   approving code;
-- Windows and macOS have no sandbox. There the owner must first allow code to run without one
-  (`unconfined_refusal`).
+- if it names anything, as on Windows, macOS, and Linux without Landlock, the owner must first allow
+  code to run without a complete sandbox (`code_refusal`).
 """
 
 from __future__ import annotations
@@ -170,7 +170,7 @@ def not_prevented() -> tuple[str, ...]:
     """List what confined code can still do on this machine. It is empty with a complete sandbox."""
     landlock_version = _landlock_level()
     # Without Landlock, code can write any file, and so can make other programs do all the rest.
-    if landlock_version < 1:
+    if not HAS_SANDBOX or landlock_version < 1:
         return FILES, NETWORK, PROCESSES
     if seccomp.is_available():
         return ()
@@ -179,16 +179,29 @@ def not_prevented() -> tuple[str, ...]:
     return NETWORK, PROCESSES, MODES, *emptying
 
 
-def unconfined_refusal(code_setting: str, config_file: object) -> Message:
+def code_refusal(code_setting: str, config_file: object) -> Message:
     """Say why other people's code may not run here; NO_MESSAGE if the owner may approve it.
 
     `code_setting` is the value of learner.code in `config_file`.
     """
-    if HAS_SANDBOX or code_setting == UNCONFINED:
+    if code_setting == "refuse":
+        return Message(
+            f"this peer's owner refuses such code (learner.code in {config_file})",
+            Remedy(
+                'if you trust its author, set learner.code = "ask"',
+                page=f"if you trust it, {ASK_OPERATOR} to allow it",
+            ),
+            page="your site refuses such programs",
+        )
+    gaps = not_prevented()
+    if not gaps or code_setting == UNCONFINED:
         return NO_MESSAGE
-    risk = "it could read and change all your files, and use the network"
+    if FILES in gaps:
+        risk = "it could read and change all your files, and use the network"
+    else:
+        risk = f"nothing keeps it from {' and '.join(gaps)}"
     return Message(
-        f"only Linux can confine such code. Here {risk}",
+        f"only Linux can confine such code, with Landlock and seccomp. Here {risk}",
         Remedy(
             f'if you trust its author, set learner.code = "{UNCONFINED}" in {config_file}',
             page=f"if you trust its author, {ASK_OPERATOR} to allow it",

@@ -15,7 +15,7 @@ from gossipd.system import shell
 from learner.job.reasons import CODE, FAILED, LARGE_BASE, PRIVACY, UNMASKED
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
-from learner.sandbox.confinement import unconfined_refusal
+from learner.sandbox.confinement import code_refusal
 
 
 @dataclass(slots=True)
@@ -89,16 +89,7 @@ class OwnerLimits:
         if reason := self.privacy_refusal(job) or self._size_refusal(job):
             return reason
         page_remedy = f"if you trust it, {ASK_OPERATOR} to allow it"
-        if job.brings_code and self.code == "refuse":
-            file_name = job.model.name.partition(":")[0]
-            return Message(
-                f"the job brings code along ({file_name}), which this peer's owner refuses"
-                f" (learner.code in {self.file})",
-                Remedy("", page=page_remedy),
-                page=f"the study brings its own program ({file_name}), which your site refuses",
-            )
-        # The job's code is also refused if it would have to run without a sandbox.
-        if job.brings_code and (refusal := unconfined_refusal(self.code, self.file)):
+        if job.brings_code and (refusal := code_refusal(self.code, self.file)):
             file_name = job.model.name.partition(":")[0]
             return refusal.prefixed(
                 f"the job brings code along ({file_name}), and ",

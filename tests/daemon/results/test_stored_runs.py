@@ -132,5 +132,5 @@ async def test_code_of_an_earlier_run_is_not_evaluated_once_the_owner_refuses_co
     monkeypatch.setattr("daemon.results.stored_runs.StoredRuns._job_of", lambda *_: brought)
     async with two_jobs() as (peer, call, run, _):
         peer.job.board.limits.code = "refuse"
-        with pytest.raises(RpcError, match="brings code, which this peer's owner refuses"):
+        with pytest.raises(RpcError, match="brings code, and this peer's owner refuses"):
             await call("model.evaluate", run=run)

@@ -19,9 +19,15 @@ CODE = "def build(): ..."
 JOB = Job(model=Model("net.py:build", code=CODE))
 
 
-@pytest.fixture(autouse=True)
-def without_sandbox(monkeypatch):
-    monkeypatch.setattr(confinement, "HAS_SANDBOX", False)
+def use_system(monkeypatch, *, is_linux=True, landlock=3, has_seccomp=True):
+    monkeypatch.setattr(confinement, "HAS_SANDBOX", is_linux)
+    monkeypatch.setattr(confinement, "_landlock_level", lambda: landlock)
+    monkeypatch.setattr(confinement.seccomp, "is_available", lambda: has_seccomp)
+
+
+@pytest.fixture(autouse=True, params=["Windows", "Linux without Landlock"])
+def without_sandbox(monkeypatch, request):
+    use_system(monkeypatch, is_linux=request.param != "Windows", landlock=0)
 
 
 def test_code_is_refused_by_default_with_advice_for_the_terminal_and_the_page():
@@ -38,9 +44,23 @@ def test_allowed_code_still_needs_approval():
     assert "brings code" in board.asks(JOB)
 
 
-def test_linux_needs_no_such_permission(monkeypatch):
-    monkeypatch.setattr(confinement, "HAS_SANDBOX", True)
+def test_a_complete_sandbox_needs_no_such_permission(monkeypatch):
+    use_system(monkeypatch)
     assert not JobBoard(()).refusal(JOB)
+
+
+def test_a_sandbox_that_leaves_the_network_open_needs_it(monkeypatch):
+    use_system(monkeypatch, has_seccomp=False)
+    assert "nothing keeps it from the network" in str(JobBoard(()).refusal(JOB))
+
+
+def test_an_owner_who_refuses_code_runs_none_of_a_stored_run(monkeypatch, tmp_path):
+    use_system(monkeypatch)
+    board = JobBoard((), code="refuse")
+    runs = StoredRuns(Namespace(board=board, config=None, local=Namespace(store=None)))
+    saved = Namespace(run="1-0123456789abcdef", job=JOB, folder=tmp_path, newest=tmp_path / "7")
+    with pytest.raises(RpcError, match=r"refuses such code \(learner.code"):
+        trio.run(runs.export, saved, tmp_path / "model.safetensors")
 
 
 def test_the_hash_alone_does_not_run_the_code_of_a_model_file(monkeypatch, tmp_path):
