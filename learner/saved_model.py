@@ -21,6 +21,7 @@ from torch import nn
 from gossipd.inputs.preparation import AS_STORED
 from gossipd.inputs.site_intercepts import at_site
 from gossipd.messages import Message
+from gossipd.script.runs.credentials import without_credentials
 from learner.data import dataset as data
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
@@ -70,6 +71,8 @@ def _export(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, Any]
         module = _model(job, saved, meaning, question.bases)
     # An export does not need the key FREEZING, which only `_model` reads.
     meaning = {key: value for key, value in meaning.items() if key != FREEZING}
+    if "job" in meaning:  # the release that wrote the checkpoint may have hidden less
+        meaning["job"] = without_credentials(meaning["job"])
     columns = {"columns": job.data.columns} if job.data.columns else {}
     # "which" tells a run's last model from its best one, and earlier releases did not record it.
     # Add it if the meaning names its run or is empty. A newest checkpoint has the last model.

@@ -17,6 +17,7 @@ from cli.terminal import elapsed
 from cli.without_daemon import also_without_daemon
 from gossipd.client import USAGE, ControlError, Target, call
 from gossipd.installing import install_command
+from gossipd.script.runs.credentials import without_credentials
 from gossipd.system import shell
 from gossipd.tasks.metrics import METRICS
 
@@ -118,12 +119,21 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
         # user has typed, and translate only a number or a name.
         run_id = word if run is None or run_names.is_id(word) else run["run"]
         chosen[run_id] = run
+    chosen = {key: run and _for_outsiders(run) for key, run in chosen.items()}
     described = {key: run for key, run in chosen.items() if run is not None}
     labels = dict(zip(described, run_names.labels(list(described.values())), strict=True))
     return [
         History(key, labels.get(key, f"run {key}" if key else "the current run"), run)
         for key, run in chosen.items()
     ]
+
+
+def _for_outsiders(run: DescribedRun) -> DescribedRun:
+    """Hide what might be a credential in a run's config, which goes into files and pictures."""
+    hidden = run.copy()
+    if "config" in run:
+        hidden["config"] = without_credentials(run["config"], is_config=True)
+    return hidden
 
 
 # Tables.
@@ -305,8 +315,6 @@ def _write(target: Target, arguments: Arguments, histories: list[History]) -> No
             metric_export.to_tensorboard(history, folder if is_one else folder / history.folder)
         print(f"{rounds}; to see them: tensorboard --logdir {shell.quote(str(folder))}")
     else:
-        from gossipd.script.runs.credentials import without_credentials
-
         peer = call(target, "node.status")["name"]
         for history in histories:
             job = call(target, "job.show", _run_parameter(history.run))["job"] or {}

@@ -49,6 +49,7 @@ RELOADED = (
     "bases.hub",
     "privacy.secure_aggregation",
     "share.metrics",
+    "share.keys",
     "share.least_records",
     "overlay.map_port",
     "overlay.relay",

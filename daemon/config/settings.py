@@ -293,6 +293,11 @@ class ShareSettings:
     """What others get to know besides the models."""
 
     metrics: bool = setting(False, "this peer's accuracy and loss, for their dashboards")
+    keys: tuple[str, ...] = setting(
+        (),
+        "keys of a script's config, or of a job's options, whose values may go to all members"
+        " although they are or might be credentials",
+    )
     least_records: int = setting(
         MIN_RECORDS,
         "no figure that others get rests on fewer records or groups"

@@ -50,7 +50,7 @@ WHO: ContextVar[str] = ContextVar("who", default="unknown")
 # The settings that decide what others may do with this site's data.
 POLICY = (
     *("learner.approve", "learner.allow", "learner.code", "learner.jobs_from"),
-    *("share.metrics", "share.least_records", "control.tcp"),
+    *("share.metrics", "share.keys", "share.least_records", "control.tcp"),
     *("overlay.outbound_only", "overlay.listen"),
     *("privacy.require", "privacy.epsilon", "privacy.secure_aggregation", "data.source"),
 )

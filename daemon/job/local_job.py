@@ -25,6 +25,7 @@ from daemon.job.exchange.mixing_graph import topology_of
 from daemon.job.life import State, Status
 from daemon.job.monitors.absences import watch_absences
 from daemon.job.monitors.early_end import EarlyEnd
+from daemon.job.posting import secret_keys
 from daemon.job.posting.attachments import STREAM as ATTACHMENTS
 from daemon.job.posting.attachments import Attachments, DownloadLocks
 from daemon.job.posting.authors import Authors
@@ -311,6 +312,8 @@ class LocalJob:
           version is no longer the current one.
         """
         async with self._submitting:
+            if keys := self.unallowed_keys(job):
+                raise JobRejected(secret_keys.why_not_sent(keys, self.config.file))
             related = self.experiments.related_versions(job)
             runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir, related)
             if copy_of and copy_of != self.run:
@@ -340,6 +343,15 @@ class LocalJob:
             posted = await self._post(replace(job, length_keys=None), choice, is_repeat=is_repeat)
             self.templates.on_submitted(posted, template)
             return posted
+
+    def allowed_keys(self) -> set[str]:
+        """Return the keys whose values may leave, although they might be credentials."""
+        return {*self.config.share.keys, *secret_keys.stored_keys(self.local.store)}
+
+    def unallowed_keys(self, job: Job) -> list[str]:
+        """Return the keys that the owner has to allow before this peer submits `job`."""
+        current = None if self.posted is None else self.posted.job
+        return secret_keys.unallowed_keys(job, current, self.allowed_keys())
 
     async def submit_again(self, posted: PostedJob) -> PostedJob:
         """Submit another member's job again as this peer's own job. The settings that the leader

@@ -131,7 +131,7 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         entry = _describe(job, run, is_current=posted.run in run.versions)
         entry["changes"] = [] if previous is None else _changes(previous, compared)
         entry["name"] = name
-        entry["config"] = without_credentials(config, is_config=True)
+        entry["config"] = without_credentials(config, is_config=True, for_owner=True)
         entry["settings"] = settings
         entry["local_steps"] = run.settings["training.local_steps"]
         entry["experiment"] = experiments.get(experiment)
@@ -242,8 +242,8 @@ def _differing_keys(runs: list[_Run]) -> list[str]:
 def _changes(before: dict[str, Any], now: dict[str, Any]) -> list[str]:
     """Return a sentence for each changed value. A credential's change is named, but not shown."""
     changes = []
-    shown_before = without_credentials(before)
-    shown_now = without_credentials(now)
+    shown_before = without_credentials(before, for_owner=True)
+    shown_now = without_credentials(now, for_owner=True)
     for key in now | before:
         if json.dumps(before.get(key)) != json.dumps(now.get(key)):
             old = json.dumps(shown_before.get(key), ensure_ascii=False)

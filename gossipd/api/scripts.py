@@ -27,6 +27,13 @@ class FoundRun(ExperimentStanding):
     run: Annotated[str, "the run to attach to ('' for any); else the current one, or ''"]
     is_finished: Annotated[bool, "whether the run to attach to has ended"]
     job: Annotated[dict[str, Any] | None, "the job to submit, without the script's plan"]
+    unallowed_keys: Annotated[list[str], "its keys that need script.allow_keys first"]
+
+
+class AllowedKeys(TypedDict):
+    """The keys whose values may go to all members, although they might be credentials."""
+
+    keys: Annotated[list[str], "all that are allowed for this job, also by share.keys"]
 
 
 class FetchedModel(TypedDict):

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from gossipd.launch import module_command
+from gossipd.script.runs.config_consent import ALLOWED
 from gossipd.script.runs.credentials import HIDDEN
 from tests.system.waiting import wait_until
 
@@ -14,6 +15,7 @@ pytestmark = [pytest.mark.gate, pytest.mark.posix("pseudo-terminals")]
 
 LIMIT_S = 120
 SECRET = "swordfish"
+DOUBTFUL = "k3Jd8Wq1Zp5Ty7Vb2Nm9"
 JOB = 'model.name = "script"\ntraining = {rounds = 2, min_peers = 2}'
 SCRIPT = """
 import os, sys
@@ -37,10 +39,10 @@ def pair(network, monkeypatch):
     return network.start("ann", "--job", str(network.folder / "job.toml")), network.start("bob")
 
 
-def start_script(peer, token, terminal=None, key="hf_token"):
+def start_script(peer, token, terminal=None, key="hf_token", allowed=""):
     return subprocess.Popen(
         [sys.executable, peer.data_dir.parent / "train.py", token, key],
-        env=os.environ | {"GOSSIPD_DATA_DIR": str(peer.data_dir)},
+        env=os.environ | {"GOSSIPD_DATA_DIR": str(peer.data_dir), ALLOWED: allowed},
         stdin=terminal or subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=terminal or subprocess.PIPE,
@@ -72,43 +74,49 @@ def test_on_a_terminal_it_leaves_only_after_a_yes(pair):
                 os.close(keyboard)
 
 
-def test_a_doubtful_value_is_warned_of_once_and_its_run_is_found_by_it(pair):
+@pytest.mark.parametrize(("key", "value"), [("db_password", SECRET), ("cache_key", DOUBTFUL)])
+def test_without_a_terminal_it_stays_at_home(pair, key, value):
     ann, bob = pair
-    models = ["Llama-3.2-1B-Instruct-4bit", "Llama-3.2-3B-Instruct-8bit"]
-    warnings = []
-    for model in models:
-        leader = start_script(ann, model, key="model_key")
-        wait_until(lambda m=model: config_at(bob).get("model_key") == m, LIMIT_S, "the config")
-        start_script(bob, "", key="model_key").communicate(timeout=LIMIT_S)
-        warnings.append(leader.communicate(timeout=LIMIT_S)[1].count("might be a secret"))
-    assert warnings == [1, 1]
-    for peer in pair:
-        found = [run["config"]["model_key"] for run in peer.call("job.runs")["runs"]]
-        assert sorted(found) == models
+    leader = start_script(ann, value, key=key, allowed="other")
+    _, errors = leader.communicate(timeout=LIMIT_S)
+    assert leader.returncode != 0
+    assert f"{ALLOWED}=other,{key}" in errors
+    assert value not in errors
+    assert config_at(ann) == config_at(bob) == {}
 
 
-def test_without_a_terminal_it_is_warned_of_and_shown_nowhere(pair, tmp_path):
+@pytest.mark.parametrize("key", ["hf_token", "cohere_key"])
+def test_an_allowed_key_leaves_in_all_runs_and_is_shown_to_no_outsider(pair, tmp_path, key):
     ann, bob = pair
-    for token in (f"{SECRET}1", f"{SECRET}2"):
-        leader = start_script(ann, token)
-        wait_until(lambda t=token: config_at(bob).get("hf_token") == t, LIMIT_S, "the config")
-        output, errors = start_script(bob, "").communicate(timeout=LIMIT_S)
-        _, warning = leader.communicate(timeout=LIMIT_S)
+    tokens = [f"{SECRET}-{DOUBTFUL}{number}" for number in (1, 2)]
+    for token, allowed in zip(tokens, (key, ""), strict=True):
+        leader = start_script(ann, token, key=key, allowed=allowed)
+        wait_until(lambda t=token: config_at(bob).get(key) == t, LIMIT_S, "the config")
+        output, errors = start_script(bob, "", key=key).communicate(timeout=LIMIT_S)
         assert output == f"{token}\n"
-        assert warning.count("a credential (hf_token)") == 1
-        assert SECRET not in warning + errors
+        assert SECRET not in leader.communicate(timeout=LIMIT_S)[1] + errors
+
+    # Programs find their runs by a value that only might be a credential.
+    is_doubtful = key == "cohere_key"
+    for peer in pair:
+        found = sorted(run["config"][key] for run in peer.call("job.runs")["runs"])
+        assert found == (tokens if is_doubtful else [HIDDEN, HIDDEN])
 
     commands = (
         "model export model.safetensors",
         "report --output report.html",
         "metrics --csv",
-        *(f"--json {command}" for command in ("job runs", "status", "events", "audit")),
+        "metrics --csv 1 2",
+        *(f"--json {command}" for command in ("status", "events", "audit")),
     )
     for peer in pair:
         folder = tmp_path / peer.name
         folder.mkdir()
         ctl = [*module_command("cli.gossipctl"), "--data-dir", peer.data_dir]
-        texts = {"log": peer.log, "page": peer.call("job.show", hide_credentials=True)}
+        texts = {"log": peer.log}
+        if not is_doubtful:
+            texts["page"] = peer.call("job.show", hide_credentials=True)
+            texts["runs"] = subprocess.check_output([*ctl, "--json", "job", "runs"])
         for command in commands:
             texts[command] = subprocess.check_output([*ctl, *command.split()], cwd=folder)
         texts |= {file.name: file.read_bytes() for file in folder.iterdir()}

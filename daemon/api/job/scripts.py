@@ -20,12 +20,13 @@ from daemon.control.bodies import until_client_leaves
 from daemon.control.declaring import Audit, WithoutDaemon, method
 from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
+from daemon.job.posting.secret_keys import store_keys
 from daemon.job.scripts.finding import Action, Answer, Request
 from daemon.job.scripts.missed_runs import why_not_shared
 from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.final_checkpoints import is_final, make_final, why_not_final
-from gossipd.api.scripts import ExpectedScript, FetchedModel, FoundConfig, FoundRun
+from gossipd.api.scripts import AllowedKeys, ExpectedScript, FetchedModel, FoundConfig, FoundRun
 from gossipd.script.runs.config_values import why_no_config, why_no_text
 from learner.job.defaults import as_submitted
 from learner.job.settings import Experiment
@@ -110,7 +111,22 @@ async def find_run(
         "is_idle": answer.is_idle,
         "is_leader_starting": job.expected_script.is_starting_at_leader(),
         "job": None if complete is None else as_submitted(complete),
+        "unallowed_keys": [] if complete is None else job.unallowed_keys(complete),
     }
+
+
+@method("script.allow_keys", errors=[Code.JOB_INVALID], audit=Audit(shows=("keys",)))
+async def allow_keys(
+    job: LocalJob,
+    /,
+    keys: Annotated[list[str], "keys of a script's config, or of a job's options"],
+) -> AllowedKeys:
+    """Let the values of these keys go to all members, although they might be credentials."""
+    for key in keys:
+        if key.split() != [key]:
+            raise job_invalid(f"{key[:40]!r} is no key: give each key's name alone, as in hf_token")
+    await job.local.store.in_thread(store_keys, job.local.store, keys)
+    return {"keys": sorted(job.allowed_keys())}
 
 
 async def _require_final_model(job: LocalJob, finished: Answer) -> Answer:

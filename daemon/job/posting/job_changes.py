@@ -24,8 +24,8 @@ def changes_between(approved: Job, job: Job) -> dict[str, str]:
         changes["model.pinned"] = "the base (the pretrained model)"
     before = flat(as_table(approved))
     now = flat(as_table(job))
-    shown_before = without_credentials(before)
-    shown_now = without_credentials(now)
+    shown_before = without_credentials(before, for_owner=True)
+    shown_now = without_credentials(now, for_owner=True)
     for key in sorted(before.keys() | now.keys()):
         if key.startswith(BASE_KEY_PREFIX) or key == "experiment.number":
             continue

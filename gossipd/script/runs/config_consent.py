@@ -1,64 +1,45 @@
-"""Asks the leader's owner before a config with a possible secret goes to the members.
+"""Asks the leader's owner before a value that is or might be a credential goes to the members.
 
-`credentials` says which values are credentials, and which are only doubtful. The answer needs no
-record of its own: after a no, the value does not leave, and after a yes, a run has it.
+The daemon names the keys, remembers a yes, and refuses the job without one
+(`daemon.job.posting.secret_keys`).
 """
 
 from __future__ import annotations
 
+import os
 import sys
+from collections.abc import Sequence
 
 from gossipd.client import Target, call
 from gossipd.script.protocol import wrong_flag
-from gossipd.script.runs.config_values import Config
-from gossipd.script.runs.credentials import is_credential, is_doubtful
 from gossipd.script.terminal import say
 from gossipd.system.console import can_ask
 
-KEEP_AT_HOME = (
-    "To keep it at home, take it out of gossipd.config or [tool.flwr.app.config], and read it from"
-    " an environment variable"
+# The variable of the setting `share.keys`. A script reads it too, because its daemon may have been
+# started without it.
+ALLOWED = "GOSSIPD_SHARE_KEYS"
+FINDING = (
+    "the value of {keys} is or might be a credential, and every member of the network would get"
+    " it. To keep it at home, take it out of gossipd.config or [tool.flwr.app.config], and read it"
+    " from an environment variable"
 )
-HAS_CREDENTIALS = (
-    "the config seems to have a credential ({keys}), and every member of the network gets the"
-    f" config. {KEEP_AT_HOME}"
-)
-HAS_DOUBTFUL = (
-    "a value of the config might be a secret ({keys}). Every member of the network gets it, and"
-    f" exports, reports and logs show it. {KEEP_AT_HOME}"
-)
-SENT_UNASKED = "it is sent now; replace it if the members must not have it"
+QUESTION = "send it, and later values of {keys}, to all members? [y/N]"
+NOT_SENT = "the run has not begun, and its config was not sent"
+HOW_TO_ALLOW = "If all members may have it, set the variable {variable}={keys}, and start again"
 
 
-def confirm_config(target: Target, config: Config) -> None:
-    """Warn of credentials and of new doubtful values. On a terminal, also ask for consent, unless
-    the members have these values already. Raises Refused or ControlError.
-    """
-    credentials = [key for key in config if is_credential(key, config[key])]
-    doubtful = [key for key in config if is_doubtful(key, config[key])]
-    if not (credentials or doubtful):
+def confirm_keys(target: Target, keys: Sequence[str]) -> None:
+    """Tell the daemon that the owner allows these keys, or raise Refused. Raises ControlError."""
+    if not keys:
         return
-    sent = _sent_configs(target)
-    new_keys = {key for key in config if all(other.get(key) != config[key] for other in sent)}
-
-    warnings = []
-    if new_doubtful := [key for key in doubtful if key in new_keys]:
-        warnings.append(HAS_DOUBTFUL.format(keys=", ".join(new_doubtful)))
-    if credentials:
-        warnings.append(HAS_CREDENTIALS.format(keys=", ".join(credentials)))
-    for warning in warnings:
-        say(warning)
-
-    if can_ask() and new_keys.intersection(credentials + doubtful):
-        say("send it to all members? [y/N]")
+    allowed = os.environ.get(ALLOWED, "").replace(",", " ").split()
+    if open_keys := [key for key in keys if key not in allowed]:
+        finding = FINDING.format(keys=", ".join(open_keys))
+        if not can_ask():
+            remedy = HOW_TO_ALLOW.format(variable=ALLOWED, keys=",".join([*allowed, *open_keys]))
+            raise wrong_flag(f"{NOT_SENT}: {finding}. {remedy}")
+        say(finding)
+        say(QUESTION.format(keys=", ".join(open_keys)))
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-            raise wrong_flag("the run has not begun, and its config was not sent")
-    elif warnings:
-        say(SENT_UNASKED)
-
-
-def _sent_configs(target: Target) -> list[Config]:
-    """Return the configs of the job's runs. Only that of the current run has its credentials."""
-    job = call(target, "job.show")["job"] or {}
-    current = job.get("experiment", {}).get("config", {})
-    return [current, *(run.get("config", {}) for run in call(target, "job.runs")["runs"])]
+            raise wrong_flag(NOT_SENT)
+    call(target, "script.allow_keys", {"keys": list(keys)})

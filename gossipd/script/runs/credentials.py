@@ -1,11 +1,13 @@
 """Recognizes credentials in a script's config.
 
 A value is one of three things:
-- a *credential*, by its form or by a key that says so. gossipd asks before it sends one, and shows
-  it in no export, page or log. The config itself keeps it, because it identifies its run;
-- *doubtful*, such as a hash under `cache_key`. gossipd asks before it first sends one. So one that
-  was sent counts as harmless, and is never hidden: programs find their runs by such values;
+- a *credential*, by its form or by a key that says so;
+- *doubtful*, such as a hash under `cache_key`;
 - harmless.
+
+The first two leave a peer only with its owner's consent, and no export, report or log shows them.
+The config itself keeps them, because they identify its run. Only the owner's own views show a
+doubtful value: programs find their runs by such values, and owners approve them.
 """
 
 from __future__ import annotations
@@ -114,6 +116,11 @@ def is_doubtful(key: str, value: object) -> bool:
     return _has_generated_part(value) and not IDENTIFYING_KEY.search(name)
 
 
+def may_be_credential(key: str, value: object) -> bool:
+    """Whether a value of a config is a credential or doubtful."""
+    return is_credential(key, value) or is_doubtful(key, value)
+
+
 def _is_name(text: str) -> bool:
     """Whether a text has only words and numbers between its separators, as a model's name has."""
     parts = re.split(r"[-_./]", text)
@@ -141,19 +148,23 @@ def _snake_case(key: str) -> str:
     return re.sub(r"(?<=[a-z])(?=[A-Z])|\W", "_", key).lower()
 
 
-def without_credentials(table: Mapping[str, Any], *, is_config: bool = False) -> dict[str, Any]:
-    """Return a copy of settings with HIDDEN for each credential in a config.
+def without_credentials(
+    table: Mapping[str, Any], *, is_config: bool = False, for_owner: bool = False
+) -> dict[str, Any]:
+    """Return a copy of settings with HIDDEN for each value of a config that may be a credential.
+    With `for_owner`, the doubtful ones stay.
 
     `is_config` says that the whole table is a config. Otherwise only the values under a key
     "config" are, as in {"config": {"lr": 1}} or {"experiment.config.lr": 1}.
     """
+    is_hidden = is_credential if for_owner else may_be_credential
     shown = {}
     for key, value in table.items():
         is_in_config = is_config or "config" in key.split(".")
         key_in_config = key if is_config else key.partition("config.")[2]
         if isinstance(value, dict):
-            value = without_credentials(value, is_config=is_in_config)
-        elif is_in_config and is_credential(key_in_config, value):
+            value = without_credentials(value, is_config=is_in_config, for_owner=for_owner)
+        elif is_in_config and is_hidden(key_in_config, value):
             value = HIDDEN
         shown[key] = value
     return shown

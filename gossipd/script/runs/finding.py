@@ -25,8 +25,9 @@ from gossipd.script.runs.config import (
     set_texts,
     why_await_next_experiment,
 )
-from gossipd.script.runs.config_consent import confirm_config
+from gossipd.script.runs.config_consent import confirm_keys
 from gossipd.script.runs.config_values import run_in_words, why_no_text
+from gossipd.script.runs.credentials import may_be_credential
 from gossipd.script.runs.run_length import JobFitter
 from gossipd.script.transport.handshake import Hello, Welcome
 from gossipd.script.transport.segments import BYTES_PER_VALUE
@@ -177,7 +178,10 @@ class RunRequest:
         the daemon rejects the job."""
         assert answer["job"] is not None
         uncorrected = hello.why_uncorrected or ""
-        confirm_config(self._target, self._declared.values)
+        # An older daemon does not know what its owner has allowed, and is asked in vain.
+        config = self._declared.values
+        doubtful_keys = [key for key in config if may_be_credential(key, config[key])]
+        confirm_keys(self._target, answer.get("unallowed_keys", doubtful_keys))
         try:
             self._fitter.submit(answer["job"], replaces=answer["run"], uncorrected=uncorrected)
         except ControlError as error:

@@ -10,11 +10,13 @@ import torch
 import trio
 
 from daemon.control.errors import Code, RpcError
+from learner.job.reading import job_from_table
 from learner.job.settings import Model, Training
 from learner.programs import reply
 from learner.questions import SavedModel
 from learner.saved_model import answer
 from tests.daemon.method_table import method_table
+from tests.gossipd.conftest import Script
 
 
 @pytest.fixture(autouse=True)
@@ -134,3 +136,28 @@ async def test_code_of_an_earlier_run_is_not_evaluated_once_the_owner_refuses_co
         peer.job.board.limits.code = "refuse"
         with pytest.raises(RpcError, match="brings code, and this peer's owner refuses"):
             await call("model.evaluate", run=run)
+
+
+async def test_an_export_hides_a_key_that_an_earlier_release_has_left_in_the_checkpoint(
+    peers, small_job, monkeypatch, tmp_path
+):
+    key = "p4Hx9Tn2Vc7Ld1Qs8Wz5"  # made up
+    table = {"model": {"name": "script"}, "training": {"rounds": 2}}
+    script_job = job_from_table(table, source="test")
+    stored = {"job": {"experiment": {"config": {"deepl_key": key, "lr": 0.1}}}}
+    async with peers() as start:
+        one = await start("a")
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr("learner.session.files.origin", lambda *_, **__: stored)
+            script = Script(one.config.data_dir, {"w": torch.zeros(2)})
+            run = (await one.job.submit(script_job)).run
+            await one.until_state("finished")
+            script.ended()
+            await one.job.submit(small_job)
+            await one.until(lambda: one.progress.run != run and one.progress.position.round > 0)
+        checkpoints = one.config.data_dir / "checkpoints" / run
+        assert any(key.encode() in file.read_bytes() for file in checkpoints.glob("*.safetensors"))
+        await one.call("model.export", path=str(tmp_path / "model"), run=run)
+    exported = (tmp_path / "model").read_bytes()
+    assert b"deepl_key" in exported
+    assert key.encode() not in exported

@@ -32,6 +32,7 @@ def test_a_credential_is_recognized_and_not_named(key, value):
     assert run_in_words("", {key: value}) == f"the run ({key}='{HIDDEN}')"
     flat_key = f"experiment.config.{key}"
     assert without_credentials({flat_key: value}) == {flat_key: HIDDEN}
+    assert without_credentials({flat_key: value}, for_owner=True) == {flat_key: HIDDEN}
     assert not is_doubtful(key, value)
 
 
@@ -59,11 +60,12 @@ def test_a_credential_is_recognized_and_not_named(key, value):
         ("notify", "https://chat.example.org/hooks/Xy7Zq2Lm9Np4Rs6Tv8Wb1Cd3"),
     ],
 )
-def test_what_only_might_be_a_credential_is_doubtful_and_stays(key, value):
+def test_what_only_might_be_a_credential_is_doubtful_and_shown_only_to_the_owner(key, value):
     assert is_doubtful(key, value)
-    assert run_in_words("", {key: value}) == f"the run ({key}={value!r})"
+    assert run_in_words("", {key: value}) == f"the run ({key}='{HIDDEN}')"
     flat = {f"experiment.config.{key}": value}
-    assert without_credentials(flat) == flat
+    assert without_credentials(flat) == dict.fromkeys(flat, HIDDEN)
+    assert without_credentials(flat, for_owner=True) == flat
 
 
 @pytest.mark.parametrize(
