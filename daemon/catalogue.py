@@ -184,9 +184,10 @@ class Catalogue:
         return first + [added.job for added in self._added.values() if _is_shown(added.job)]
 
     def _average_policy(self) -> Policy:
-        """Return what limits `average`: the owner's settings, and the names of closed studies."""
+        """Return what limits `average`: the owner's settings, and its jobs."""
         closed = [job.name for job in self.shown() if job.local.closed_group.is_closed]
-        return Policy(self.first.config, closed)
+        private = [job.name for job in self.shown() if _trains_private_script(job)]
+        return Policy(self.first.config, closed, private)
 
     def trained(self) -> list[LocalJob]:
         """Return the shown jobs in which this peer takes part."""
@@ -504,6 +505,16 @@ def has_revoked_leader(job: LocalJob) -> bool:
     """Whether the member that submitted a job was revoked."""
     leader = job.posted and job.posted.brief()["author"]
     return bool(leader and leader in job.local.overlay.members.revocations)
+
+
+def _trains_private_script(job: LocalJob) -> bool:
+    """Whether the owner's script may take part in a private job. Nothing tells its calls of
+    `average` from those of other programs.
+    """
+    posted = job.posted
+    if posted is None or job.board.withdrawal:
+        return False
+    return posted.job.trains_script and posted.job.privacy.active
 
 
 def _is_shown(job: LocalJob) -> bool:

@@ -117,7 +117,7 @@ def attach(
     - `data_dir`: the daemon's data directory; the default is the same as for gossipctl;
     - `alone`: train without a daemon, as with GOSSIPD_ALONE=1;
     - `has_trained`: true if the weights were already trained on this owner's records. A run with
-      secure aggregation must not start from such weights.
+      secure aggregation or differential privacy must not start from such weights.
 
     Six arguments are for gossipd's own integrations:
     - `privately` is for gossipd.private;
@@ -181,6 +181,7 @@ def attach(
         why_turns_uncorrected=IS_FLOWER if correction is None else correction.why_uncorrected,
         privately=privately,
         untrained=untrained_hashes(trained),
+        came_trained=trained.has_stepped,
     )
 
     # Creating the `Peer` connects it, and waits for the first turn.
@@ -279,6 +280,7 @@ class _Script:
     why_turns_uncorrected: str
     privately: PrivateTraining | None
     untrained: tuple[str, ...]  # as they were at the call of `attach`
+    came_trained: bool
 
     def connect(self, target: Target) -> Attachment:
         """Attach to the daemon's learner. Raises NotRunning or Refused."""
@@ -352,6 +354,7 @@ class _Script:
             has_grown=trained.has_grown_before,
             are_new_layers_untrained=trained.are_new_layers_untrained,
             has_stepped=trained.has_stepped,
+            came_trained=self.came_trained,
             samples=max(1, int(self.samples)),
             batch_size=max(0, int(self.batch_size)),
             sampling_rate=self.privately.rate if self.privately is not None else 0.0,

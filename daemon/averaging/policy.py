@@ -18,6 +18,7 @@ class Policy:
 
     config: Config
     closed_studies: Sequence[str]  # the names of this peer's closed studies
+    private_scripts: Sequence[str]  # the names of the private jobs that its scripts may train
 
     @property
     def max_bytes(self) -> int:
@@ -27,9 +28,15 @@ class Policy:
     def check_sending(self, *, is_masked: bool, is_named: bool) -> None:
         """Check that a tensor or a mean may leave this peer."""
         privacy = self.config.privacy
-        if privacy.require:
-            text = "the owner has set privacy.require, and an average has no differential privacy"
+        if privacy.requires_noise:
+            limit = "privacy.require" if privacy.require else "privacy.epsilon"
+            text = f"the owner has set {limit}, and an average has no differential privacy"
             raise AverageFailed("refused", text, "train a private job instead")
+        if self.private_scripts:
+            job = self.private_scripts[0]
+            text = f"the job {job!r} is private, and an average has no differential privacy"
+            remedy = "use values that do not depend on the records, such as published statistics"
+            raise AverageFailed("refused", text, remedy)
         if privacy.secure_aggregation and not is_masked:
             text = "the owner has set privacy.secure_aggregation, which allows only masked averages"
             remedy = "give masked=True, and name the members with peers="

@@ -313,7 +313,8 @@ class PrivacySettings:
 
     require: bool = setting(False, "train only jobs with privacy.mechanism; refuse average")
     epsilon: float = setting(
-        0.0, "the limit for all private jobs on these data together; 0: only each job's own",
+        0.0, "the limit for all jobs on these data together, which implies require; 0: only each"
+        " job's own",
         minimum=0, maximum=1000,
     )  # fmt: skip
     delta: float = setting(
@@ -322,6 +323,11 @@ class PrivacySettings:
     secure_aggregation: bool = setting(
         False, "train only jobs with privacy.secure_aggregation; average only with masks"
     )
+
+    @property
+    def requires_noise(self) -> bool:
+        """Whether nothing may leave without differential privacy, which would exceed any ε."""
+        return self.require or self.epsilon > 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -126,7 +126,7 @@ class LocalJob:
                 config.learner.allow,
                 source=config.data.source,
                 approve=config.learner.approve,
-                only_private=config.privacy.require,
+                only_private=config.privacy.requires_noise,
                 only_masked=config.privacy.secure_aggregation,
                 code=config.learner.code,
                 file=config.file,
@@ -439,12 +439,6 @@ class LocalJob:
             for exchange in self.dispatcher.exchanges:
                 exchange.on_lost(peer)
         self.local.touch()
-
-    @property
-    def is_declared_by_script(self) -> bool:
-        """Whether only the owner's training script knows how private the current run is."""
-        run = self._supervisor.current
-        return run is not None and run.ledger.is_declared
 
     def reschedule(self) -> None:
         """Make a new noise schedule, because the owner has changed the privacy ledger."""

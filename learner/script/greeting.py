@@ -26,13 +26,13 @@ NO_MOMENTUM = (
     ' submit the job with algorithm = "dpsgd"'
 )
 NO_NOISE = (
-    "the job is private, but gossipd adds no noise to this script's steps and does not count them:"
-    " neither the job's ε nor your own limits what it sends. Unless the script does that itself,"
-    " end it and use gossipd.private.attach (gossipd manual privacy)"
+    "the job is private, but this script would send its weights without noise. Attach it with"
+    " gossipd.private.attach(model, optimizer, loader). A Trainer's callback and a Flower app"
+    " cannot train a private job (gossipd manual privacy)"
 )
 OLD_COUNT = (
-    "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps. The ε on"
-    " record is too small unless the script calls it after each step: upgrade that copy"
+    "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps, so it"
+    " could spend more than the job's ε. Upgrade that copy"
 )
 SAMPLES_ARE_SHARED = (
     "this job weighs peers by their records, so your partners learn this number: samples={}"
@@ -98,14 +98,24 @@ def check_hello(job: Job, hello: Hello) -> None:
     # In an experiment (its number is not 0), a script must say which run it wants.
     if job.experiment.number and not hello.run:
         raise LearnerError("script", NO_RUN.format(job.experiment))
-    if hello.best and job.privacy.active:
-        raise LearnerError("script", BEST_IS_PRIVATE)
+    if job.privacy.active:
+        _check_private(hello)
     if hello.best and job.robust.active:
         raise LearnerError("script", BEST_IS_TRUSTING)
     if script_mu(job) and not hello.has_nesterov_momentum:
         raise LearnerError("script", NO_MOMENTUM)
     if job.training.round_s:
         check_follows_clock(hello)
+
+
+def _check_private(hello: Hello) -> None:
+    """Raise LearnerError (script) if a script would send something that ε does not cover."""
+    if hello.best:
+        raise LearnerError("script", BEST_IS_PRIVATE)
+    if not hello.sampling_rate:  # only `gossipd.private.attach` reports a rate
+        raise LearnerError("script", NO_NOISE)
+    if hello.counts_optimizer_steps is None:  # old releases do not send the field
+        raise LearnerError("script", OLD_COUNT)
 
 
 def warnings_for(job: Job, hello: Hello) -> list[str]:
@@ -122,17 +132,9 @@ def privacy_warnings(job: Job, hello: Hello) -> list[str]:
     # gossipd may have chosen this weighting itself, so the owner may not expect it.
     if weighs_records(job) and has_told_samples:
         return [SAMPLES_ARE_SHARED.format(hello.samples)]  # such a job is never private
-    if not job.privacy.active:
-        return []
-    is_script_private = bool(hello.sampling_rate)  # only `gossipd.private.attach` reports a rate
-    if not is_script_private:
-        return [NO_NOISE]
-    warnings = []
-    if job.training.delay:
-        warnings.append(NO_DELAY)
-    if hello.counts_optimizer_steps is None:  # old releases do not send the field
-        warnings.append(OLD_COUNT)
-    return warnings
+    if job.privacy.active and job.training.delay:
+        return [NO_DELAY]
+    return []
 
 
 def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> Welcome:

@@ -8,7 +8,8 @@ Rules kept here:
 - a model that grows gets new shared memory. The run switches to that memory when the script has
   written its weights there;
 - with secure aggregation, every member can fetch the joint model. So the joint model takes no
-  weights that a script has trained outside a round.
+  weights that a script has trained outside a round;
+- a private run does not begin with weights that the script has trained before.
 """
 
 from __future__ import annotations
@@ -49,6 +50,11 @@ HAS_TRAINED = (
     " privacy.secure_aggregation. Start the script again, and attach before its first backward pass"
     " (a client of Flower: give `parameters`). If the weights have seen public data only, load them"
     " without the optimizer's state"
+)
+CAME_TRAINED = (
+    "it has trained its model before gossipd.private.attach, and all members would get these first"
+    " weights without noise. Attach a new model before its first backward pass. If the weights have"
+    " seen public data only, load them without the optimizer's state"
 )
 NEW_LAYERS_TRAINED = (
     "its new layers may have seen this owner's records, and all members could see them, in spite of"
@@ -93,6 +99,8 @@ class RunModel:
         """
         layout = layout_of(hello, buffers=self._job.model.buffers == "average")
         has_other_layout = self._shared is not None and layout != self._shared.layout
+        if self._job.privacy.active and hello.came_trained and not self.has_weights:
+            raise LearnerError("script", CAME_TRAINED)
         if self.is_all_or_nothing:
             self._refuse_trained_weights(hello, layout, grows=has_other_layout and hello.has_grown)
         # While the run has no weights, the script decides the layout. Later, another layout is

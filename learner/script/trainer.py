@@ -256,11 +256,6 @@ class ScriptTrainer:
         """In a private job, the probability that a record is in a step's batch; 0 if unknown."""
         return self._script.hello.sampling_rate
 
-    @property
-    def _is_private(self) -> bool:
-        """Whether the script takes private steps. Only such a script states a sampling rate."""
-        return bool(self.rate)
-
     def use_noise(self, noise: float) -> None:
         """Set the noise multiplier for a private script's next turns."""
         self._noise = noise
@@ -396,7 +391,7 @@ class ScriptTrainer:
     def _extent_of_turn(self) -> tuple[int, int, int]:
         """Return the first round that the script trains, the turn's span, and its overlap."""
         # A private script takes no steps during the exchange.
-        fixed_overlap = 0 if self._is_private else self._job.training.delay
+        fixed_overlap = 0 if self._job.privacy.active else self._job.training.delay
         if self.turn.is_planned and self.follows_plans and not fixed_overlap:
             return self._round, self.turn.span, self.turn.overlap
         # The script trains one round. A longer turn may have been planned for an earlier script,
@@ -411,7 +406,7 @@ class ScriptTrainer:
         the script has measured its change for the guard (`sizes`), the guard decides instead."""
         if not done["finite"] and not done.get("sizes"):
             self._script.refuse(NOT_FINITE)
-        if self._is_private and done["steps"] > counted_steps:
+        if self._job.privacy.active and done["steps"] > counted_steps:
             self._script.refuse(TOO_MANY_STEPS.format(done["steps"], counted_steps))
 
     def _note_progress(self, done: Message) -> None:

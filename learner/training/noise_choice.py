@@ -22,7 +22,7 @@ def choose_noise(trainer: LocalTraining, job: Job, command: ScheduleNoise) -> No
     round_steps = trainer.round_steps
     # The last `privacy.settle` rounds only average models, and so spend no ε.
     rounds = max(0, job.training.rounds - job.privacy.settle - command.round + 1)
-    if not trainer.rate:  # a training script without a known sampling rate: gossipd adds no noise
+    if not trainer.rate:  # no script has attached yet, and no step can follow this schedule
         trainer.use_noise(0.0)
         return NoiseScheduled(0.0, 0.0, round_steps, rounds)
     taken = [(is_of_run, Steps(*entry)) for is_of_run, *entry in command.taken]  # type: ignore[arg-type]

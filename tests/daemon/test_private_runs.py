@@ -2,15 +2,18 @@
 
 import dataclasses
 import json
+import threading
 
 import numpy
 import pytest
 import safetensors.torch
 import torch
 
+import gossipd
 from cli.control.privacy import privacy
 from daemon.catalogue import Terms
 from daemon.job.privacy.leak_meter import RESULT
+from daemon.job.privacy.ledger import UNCOUNTED
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.storage.stale_state import EPSILON_UNKNOWN
 from daemon.storage.store import PrivateSteps
@@ -149,10 +152,13 @@ async def test_a_restored_directory_trains_nothing_private_until_the_owner_speak
         assert (shown["declared"], shown["restored"]) == (0.5, False)
 
 
-async def test_an_owner_who_requires_privacy_refuses_other_jobs(peers, small_job, private_job):
+@pytest.mark.parametrize("limit", [{"require": True}, {"epsilon": 8.0}])
+async def test_an_owner_who_requires_privacy_refuses_other_jobs(
+    peers, small_job, private_job, limit
+):
     async with peers() as start:
         a = await start("a", job=small_job)
-        b = await start("b", privacy={"require": True})
+        b = await start("b", privacy=limit)
         await b.until_state("failed")
         assert "privacy.require" in str(b.progress.reason)
         with pytest.raises(Exception, match=r"privacy\.require"):
@@ -201,26 +207,54 @@ async def test_a_private_script_gets_the_noise_and_its_steps_are_counted(
         assert (taken.rate, taken.steps) == (0.25, 12)
         assert {turn["noise"] for turn in turns} == {taken.noise}
         assert taken.noise == pytest.approx(12 * 0.25 / 2, rel=0.01)
-        assert "no noise" not in capsys.readouterr().err
+        assert "without noise" not in capsys.readouterr().err
 
 
-async def test_the_limit_of_another_script_is_declared_and_not_checked(peers, private_job, capsys):
-    job = job_from_table(
-        {"model": {"name": "script"}, "training": {"rounds": 2, "local_steps": 3},
-         "privacy": {"mechanism": "records"}}, source="test",
-    )  # fmt: skip
+PRIVATE_SCRIPT_JOB = {
+    "model": {"name": "script"},
+    "training": {"rounds": 2, "local_steps": 3},
+    "privacy": {"mechanism": "records"},
+}
+
+
+@pytest.mark.parametrize(
+    ("options", "remedy"),
+    [
+        ({}, "Attach it with gossipd.private.attach"),
+        ({"in_trainer": True}, "A Trainer's callback"),
+        ({"whole_turns": True}, "a Flower app"),
+        ({"privately": PrivateTraining(0.25, lambda turn: None), "has_trained": True}, "new model"),
+    ],
+)
+async def test_a_script_that_would_send_weights_without_noise_is_refused(
+    peers, private_job, options, remedy
+):
     async with peers() as start:
         one = await start("a")
-        script = Script(one.config.data_dir, {"w": torch.zeros(4)})
-        await one.job.spreader.submit(job)
+        scripts = [Script(one.config.data_dir, {"w": torch.zeros(4)}, **options)]
+
+        def start_private_script():
+            # In a thread, because virtual time stands still while a learner waits for a script.
+            scripts[0].join()
+            privately = PrivateTraining(0.25, lambda turn: None)
+            scripts.append(Script(one.config.data_dir, {"w": torch.zeros(4)}, privately=privately))
+
+        threading.Thread(target=start_private_script, daemon=True).start()
+        await one.job.spreader.submit(job_from_table(PRIVATE_SCRIPT_JOB, source="test"))
         await one.until_state("finished")
-        script.ended()
-        assert one.job.is_declared_by_script
-        assert not one.store.private_steps()
-        assert capsys.readouterr().err.count("gossipd adds no noise") == 1
-    async with peers() as start:  # after a restart, "spent: 0.00" would be false
-        one = await start("a")
-        await one.until_state("finished")
+        refused, private = (script.ended() for script in scripts)
+        assert isinstance(refused.error, gossipd.Refused)
+        assert "without noise" in str(refused.error)
+        assert remedy in str(refused.error)
+        assert (refused.taken, private.taken) == (0, 6)
+        assert [taken.steps for taken in one.store.private_steps()] == [6]
+
+
+async def test_steps_without_noise_that_an_earlier_release_has_recorded_are_shown(peers):
+    async with peers() as start:
+        one = await start("a", learner={"enabled": False})
+        posted = await one.job.spreader.submit(job_from_table(PRIVATE_SCRIPT_JOB, source="test"))
+        one.store.put({UNCOUNTED + posted.run: "script"})
         shown = await methods_of(one)["privacy.show"].handler()
         assert (shown["declared_by_script"], shown["uncounted"]) == (True, ["script"])
 

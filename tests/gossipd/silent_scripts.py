@@ -19,7 +19,7 @@ class Silent:
     def error(self):
         return self.task.error()
 
-    def train(self, folder):
+    def train(self, folder, **options):
         task = self.task
         weights = list(task.model.parameters())
         parts = [weights[:2], weights[2:]] if self.kind == "two optimizers" else [weights]
@@ -31,7 +31,9 @@ class Silent:
             "cpu", 2.0**127, backoff_factor=2.0**-110, enabled=self.kind in ("scaler", "fused")
         )
         is_unnamed = self.kind in ("unnamed", "by hand", "replayed")
-        peer = gossipd.attach(task.model, None if is_unnamed else optimizers, data_dir=folder)
+        peer = gossipd.attach(
+            task.model, None if is_unnamed else optimizers, data_dir=folder, **options
+        )
 
         def backward():
             task.model.zero_grad()

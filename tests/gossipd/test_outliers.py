@@ -2,6 +2,7 @@
 
 import itertools
 import math
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -11,14 +12,18 @@ from torch import nn
 import gossipd
 from daemon.job.posting.older_peers import unknown_to
 from gossipd.script.guard import evidence, signals
+from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.optimization import by_clock
 from gossipd.script.transport.connection import Connection
 from learner.job.reading import job_from_table
+from learner.privacy import budget
+from learner.protocol.messages import ScheduleNoise
 from learner.script.attachment import AttachedScript
 from learner.script.outliers import TurnGuard
 from tests.gossipd.test_secure_scripts import add_up, joint_of, offer
 
 STEPS = 5
+PRIVATELY = PrivateTraining(0.25, lambda turn: None)
 
 
 def classify(optimizer_type, bad, *, has_norm=False):
@@ -52,9 +57,16 @@ def momentum(weights, lr):
     return torch.optim.SGD(weights, lr=lr, momentum=0.9, nesterov=True)
 
 
+def schedule_noise(learner):
+    with mock.patch.object(budget, "_epsilon", return_value=0.0):  # the true search takes seconds
+        learner.ask(ScheduleNoise(1, (), 0.0, 1e-5, 0.0))
+
+
 def run(learner, rounds=10, **settings):
     """Run a job, and return the replies of its rounds."""
     learner.configure(rounds=rounds, local_steps=STEPS, **settings)
+    if "privacy" in settings:
+        schedule_noise(learner)
     replies = [learner.round(number)[0] for number in range(1, rounds + 1)]
     learner.finish()
     return replies
@@ -101,12 +113,12 @@ def test_an_accident_in_the_first_round_leaves_no_trace(learner, training, optim
     assert largest < 100
 
 
-def fit(bad, *, steps=10**6, beta=0.0, truth=lambda step: 1.0):
+def fit(bad, *, steps=10**6, beta=0.0, truth=lambda step: 1.0, privately=None):
     """Fit one number with numpy, as JAX's scripts do it: on a copy that is replaced when the peer
     says so. The targets of the `bad` steps are 999. Returns the number and the steps."""
     random = np.random.default_rng(0)
     weights = {"w": np.ones(1)}
-    peer = gossipd.attach(weights)
+    peer = gossipd.attach(weights, privately=privately)
     w = weights["w"].copy()
     velocity = 0.0
     step = 0
@@ -204,9 +216,9 @@ def test_a_script_does_not_judge_for_an_older_daemon(learner, training, monkeypa
     assert script.ended()[0] == pytest.approx(1, abs=0.1)
 
 
-def with_arrays(length):
+def with_arrays(length, privately=None):
     weights = {"w": np.zeros(2)}
-    peer = gossipd.attach(weights)
+    peer = gossipd.attach(weights, privately=privately)
     while not peer.finished:
         weights["w"] += length(peer.round)
         peer.step()
@@ -251,8 +263,9 @@ def test_a_script_that_stays_not_finite_is_refused(learner, training):
 
 
 def test_a_private_job_refuses_a_script_at_its_first_nan(learner, training):
-    script = training(lambda: with_arrays(lambda round: (1, 1000, math.nan)[round - 1]))
+    script = training(lambda: with_arrays(lambda round: (1, 1000, math.nan)[round - 1], PRIVATELY))
     learner.configure(privacy={"mechanism": "records", "epsilon": 3}, rounds=9)
+    schedule_noise(learner)
     assert [learner.round(number)[0].steps for number in (1, 2)] == [2, 0]
     assert learner.round(3)[0].kind == "script"
     with pytest.raises(gossipd.Refused, match="not finite"):
@@ -315,7 +328,7 @@ def test_a_discarded_update_does_not_count_in_a_masked_sum(learner, training, ba
 
 
 def test_a_private_job_does_not_look_at_the_loss(learner, training):
-    script = training(lambda: fit({2}))
+    script = training(lambda: fit({2}, privately=PRIVATELY))
     privacy = {"mechanism": "records", "epsilon": 3}
     assert [done.steps for done in run(learner, rounds=2, privacy=privacy)] == [STEPS] * 2
     assert script.ended()[0] > 10

@@ -12,7 +12,7 @@ import gossipd
 from gossipd.script.guard import gradient_norms, signals
 from tests.gossipd import odd_scripts as odd
 from tests.gossipd import silent_scripts as silent
-from tests.gossipd.test_outliers import STEPS, held_back, run
+from tests.gossipd.test_outliers import PRIVATELY, STEPS, held_back, run
 
 pytestmark = pytest.mark.usefixtures("training")
 
@@ -141,7 +141,9 @@ def test_gradients_are_measured_only_if_needed_and_allowed(
 ):
     measured = []
     monkeypatch.setattr(gradient_norms, "_gradients", lambda own: measured.append(own) or {})
-    script = training(lambda: silent.Silent(odd.Regression("sgd", 0), kind).train(learner.folder))
+    silent_script = silent.Silent(odd.Regression("sgd", 0), kind)
+    privately = PRIVATELY if "privacy" in settings else None
+    script = training(lambda: silent_script.train(learner.folder, privately=privately))
     run(learner, rounds=3, **settings)
     script.ended()
     assert len(measured) == expected

@@ -63,7 +63,7 @@ async def show(job: LocalJob, /) -> PrivacyStatus:
         "declared_by_run": by_run,
         "restored": bool(restored),
         # Whether only the owner's script knows how private the run is. This is no declared ε.
-        "declared_by_script": job.is_declared_by_script or SCRIPT in uncounted_causes,
+        "declared_by_script": SCRIPT in uncounted_causes,
         "uncounted": uncounted_causes,
         # A warning about runs of earlier releases whose ε did not hold.
         "failed_epsilon": notice(await store.in_thread(failed_runs, store, job.config.data_dir)),

@@ -24,7 +24,7 @@ class OwnerLimits:
 
     allowed: frozenset[str]  # the code, files and downloads of this machine that jobs may use
     source: str  # this peer's own data source, or ''; with one, the job's is not used or checked
-    only_private: bool  # refuse jobs without differential privacy (privacy.require)
+    only_private: bool  # refuse jobs without differential privacy (privacy.require, .epsilon)
     only_masked: bool  # refuse jobs without secure aggregation (privacy.secure_aggregation)
     code: str  # whether to ask about a job that brings code, or refuse it (learner.code)
     max_base_gb: float  # the size limit for a pretrained model, in GB (bases.max_gb)
@@ -57,8 +57,8 @@ class OwnerLimits:
             )
         if self.only_private and not job.privacy.active:
             return Message(
-                "the job has no privacy, which this peer's owner requires (privacy.require in"
-                f" {self.file})",
+                "the job has no privacy, which this peer's owner requires (privacy.require or"
+                f" privacy.epsilon in {self.file})",
                 Remedy(
                     'submit one with privacy.mechanism = "records"',
                     page="the founder has to plan one with it",

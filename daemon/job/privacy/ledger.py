@@ -4,9 +4,8 @@ Each round asks the ledger before it trains. A *noise schedule* (`NoiseScheduled
 much noise, and for how many more rounds, a run may train. Its `steps` are those of one round,
 `noise` is the noise multiplier, and `rate` is the sampling rate.
 
-A script that does not use `gossipd.private` takes *uncounted* steps: gossipd cannot check their
-privacy. Its schedule has the rate 0. Apart from all steps, the owner can *declare* an ε as spent,
-as after a restore from a backup.
+Until a script has attached, the schedule has the rate 0, and the learner takes no step with it.
+Apart from all steps, the owner can *declare* an ε as spent, as after a restore from a backup.
 
 Rules kept here:
 - the steps of a round are written to disk before the learner takes them. After `kill -9` at any
@@ -44,7 +43,8 @@ from learner.protocol.messages import CountPrivacy, NoiseScheduled, PrivacyCount
 # A key in the store, followed by a run's name: the causes why ε does not cover the whole run,
 # separated by spaces.
 UNCOUNTED = "record uncounted "
-# The causes: steps of a script without `gossipd.private`, and the weights of an imported file.
+# The causes: steps without noise, which scripts could take up to 0.8.0, and the weights of an
+# imported file.
 SCRIPT = "script"
 IMPORT = "import"
 # The minimum time between two calls of `timeline.mark`, each of which sends a notice.
@@ -73,15 +73,12 @@ class Ledger:
         self._owner = owner  # its `epsilon` is the owner's limit over all jobs; 0 for no limit
         self._schedule: NoiseScheduled | None = None  # None until the next round makes one
         self._rounds_left = 0  # how many more rounds the limits allow
-        self._is_counted = True  # False while a private job's script takes uncounted steps
+        self._is_counted = True  # False while the schedule has the rate 0
         self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
         self._reschedules = 0  # counts the calls of `reschedule`
         self._next_mark_at = -math.inf  # see MARK_S
         # The round whose steps were counted before that round began; 0 for none.
         self._counted_ahead = 0
-        self.is_declared = False
-        """Whether a script has taken uncounted steps, so that the job's ε is only its claim. This
-        is unrelated to the ε that the owner declares."""
         self.warning = NO_MESSAGE  # why the last round could not train; empty if it could
 
     @property
@@ -115,12 +112,9 @@ class Ledger:
             self._unwritten -= new
 
     async def on_steps(self) -> None:
-        """Record if a round has taken steps that ε does not cover. Call this after the steps,
-        before their result is sent.
+        """Repeat a failed write of `note_uncounted`. Call this after a round's steps, before their
+        result is sent.
         """
-        if not self._is_counted and not self.is_declared:
-            self.is_declared = True
-            self._unwritten.add(SCRIPT)
         if self._unwritten:
             await self._write_uncounted()
 

@@ -53,6 +53,8 @@ class Hello:
     """Whether the layers that were unfrozen last are known to be untrained on the owner's data."""
     has_stepped: bool | None = None
     """Whether the weights were trained on the owner's records."""
+    came_trained: bool = False
+    """Whether that was so at the call of `attach` already, and so without gossipd's noise."""
 
     samples: int = 1
     """The size of the training set; 1 if it is unknown."""
@@ -172,6 +174,7 @@ _HELLO_KEYS: _Keys = {
     "grown": ("has_grown", bool),
     "untrained": ("are_new_layers_untrained", bool),
     "stepped": ("has_stepped", bool),
+    "came_trained": ("came_trained", bool),
     "samples": ("samples", int),
     "batch_size": ("batch_size", int),
     "rate": ("sampling_rate", float),

@@ -11,6 +11,7 @@ import trio
 from daemon.averaging import arithmetic, averages
 from daemon.job.state.topics import AVERAGES
 from daemon.storage import audit
+from learner.job.reading import job_from_table
 from learner.protocol.shared_memory import Pool
 from tests.daemon.averaging.callers import average, members, together
 
@@ -317,6 +318,7 @@ async def test_the_weight_zero_follows_and_one_member_may_be_enough(peers):
     ("settings", "parameters", "why", "words"),
     [
         ({"privacy": {"require": True}}, {"masked": True}, "refused", "privacy.require"),
+        ({"privacy": {"epsilon": 8.0}}, {"masked": True}, "refused", "privacy.epsilon"),
         ({"privacy": {"secure_aggregation": True}}, {}, "refused", "masked=True"),
         ({"control": {"average_mb": 1e-5}}, {}, "too_large", "control.average_mb"),
         ({}, {"masked": True}, "invalid", "3 to 16 named"),
@@ -346,6 +348,16 @@ async def test_a_closed_study_needs_named_members(peers, small_job):
         a, _ = await members(start, "ab", learner={"enabled": False})
         await a.job.spreader.submit(dataclasses.replace(small_job, study=study))
         assert "closed study" in (await average(a, 1)).message
+        assert (await average(a, 1, peers=["a"], min_peers=1)).peers == ["a"]
+
+
+async def test_no_mean_leaves_beside_a_private_job_for_scripts(peers):
+    table = {"model": {"name": "script"}, "privacy": {"mechanism": "records"}}
+    async with peers() as start:
+        a, _ = await members(start, "ab", learner={"enabled": False})
+        await a.job.spreader.submit(job_from_table(table, source="test"))
+        assert "is private" in (await average(a, 1, min_peers=1)).message
+        await a.job.spreader.submit(job_from_table({"model": table["model"]}, source="test"))
         assert (await average(a, 1, peers=["a"], min_peers=1)).peers == ["a"]
 
 

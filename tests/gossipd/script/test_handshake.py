@@ -18,6 +18,7 @@ HELLO = {
     "samples": 450,
     "batch_size": 32,
     "stepped": False,
+    "came_trained": False,
     "untrained": True,
     "evaluates": True,
     "processes": 2,

@@ -6,6 +6,7 @@ import torch
 from daemon.job.scripts.optimizers import REMEDY, comparable, differences, in_words
 from daemon.job.state.topics import OPTIMIZER
 from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.hooks.private_steps import PrivateTraining
 from learner.job.reading import job_from_table
 from tests.daemon.test_scripts import linked
 from tests.gossipd.conftest import Script
@@ -88,7 +89,8 @@ async def test_both_scripts_read_a_difference_before_the_only_round(
         model = torch.nn.Linear(1, 1)
         optimizer = torch.optim.SGD(model.parameters(), lr=lr)
         step = {"after": lambda *_: optimizer.step()}
-        return Script(peer.config.data_dir, model, optimizer=optimizer, **step)
+        privately = PrivateTraining(0.25, lambda turn: None) if privacy else None
+        return Script(peer.config.data_dir, model, optimizer=optimizer, privately=privately, **step)
 
     table = {
         "algorithm": "dpsgd",
