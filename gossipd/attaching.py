@@ -23,7 +23,12 @@ from gossipd.script.metrics.comparison import write_metrics
 from gossipd.script.metrics.evaluation_mode import in_evaluation_mode
 from gossipd.script.metrics.evaluations import Evaluations, Metrics
 from gossipd.script.metrics.late_reports import LateReports
-from gossipd.script.model.agreement import frozen_hashes_of, optional_properties_of, properties_of
+from gossipd.script.model.agreement import (
+    frozen_hashes_of,
+    optional_properties_of,
+    properties_of,
+    small_frozen_hashes_of,
+)
 from gossipd.script.model.names import short_list
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.model.untrained import untrained_hashes
@@ -350,6 +355,7 @@ class _Script:
             properties=to_properties(properties),
             optional_properties=to_properties(optional_properties),
             frozen_hashes=tuple(frozen_hashes_of(model, self.ranks, excluded=changing)),
+            small_frozen_hashes=tuple(small_frozen_hashes_of(model, self.ranks, excluded=changing)),
             untrained_hashes=self.untrained,
             has_grown=trained.has_grown_before,
             are_new_layers_untrained=trained.are_new_layers_untrained,

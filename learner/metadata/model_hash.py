@@ -1,4 +1,9 @@
-"""Computes the hash that identifies a model. It covers the tensors, not the metadata."""
+"""Computes the hash that identifies a model. It covers the tensors, not the metadata.
+
+Members publish this hash, and know the tensors that they share. So they could guess a small tensor
+that a script does not share, such as its class counts. The hash leaves those out, and an export
+names them under the key UNHASHED of its metadata, as a JSON list.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +11,7 @@ import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
 
+UNHASHED = "gossipd.unhashed"
 Pieces = Iterable[bytes | memoryview]
 
 

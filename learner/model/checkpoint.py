@@ -45,7 +45,7 @@ from learner.metadata.checkpoint_metadata import (
     number,
     parse_checkpoint_metadata,
 )
-from learner.metadata.model_hash import model_sha256
+from learner.metadata.model_hash import UNHASHED, model_sha256
 from learner.model.trained_part import own_state
 
 KEPT = 2  # the number of checkpoints that stay in a folder
@@ -120,14 +120,24 @@ def export(path: Path, model: nn.Module, description: Mapping[str, Any] | None =
 
     Tied tensors are written under each of their names. Raises LearnerError (disk).
     """
-    return export_tensors(path, own_state(model), description)
+    return export_tensors(path, own_state(model), description, more=_unhashed_metadata(model))
 
 
 def exported_bytes(model: nn.Module, description: Mapping[str, Any]) -> bytes:
     """Return the file that `export` would write. That takes memory for a copy of the model."""
     tensors = {name: value for name, value in own_state(model).items() if isinstance(value, Tensor)}
-    metadata = {"format": "pt", METADATA: json.dumps(description)}
+    metadata = {"format": "pt", METADATA: json.dumps(description), **_unhashed_metadata(model)}
     return safetensors.torch.save(_without_overlaps(tensors), metadata)
+
+
+def _unhashed(model: nn.Module) -> tuple[str, ...]:
+    """Name the tensors that the model's hash leaves out. Only a script's model has any."""
+    return tuple(vars(model).get("unhashed", ()))
+
+
+def _unhashed_metadata(model: nn.Module) -> dict[str, str]:
+    names = _unhashed(model)
+    return {UNHASHED: json.dumps(names)} if names else {}
 
 
 def sha256(model: nn.Module) -> str:
@@ -137,18 +147,22 @@ def sha256(model: nn.Module) -> str:
         if tensor.numel():  # one at a time, so that a GPU's model is never copied whole
             yield tensor.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy().data
 
-    state = own_state(model).items()
+    state = [(name, t) for name, t in own_state(model).items() if name not in _unhashed(model)]
     return model_sha256({name: (t.shape, values(t)) for name, t in state if isinstance(t, Tensor)})
 
 
 def export_tensors(
-    path: Path, state: Mapping[str, Any], description: Mapping[str, Any] | None
+    path: Path,
+    state: Mapping[str, Any],
+    description: Mapping[str, Any] | None,
+    *,
+    more: Mapping[str, str] | None = None,
 ) -> int:
-    """Like `export`, but for a state_dict."""
+    """Like `export`, but for a state_dict. `more` has further entries for the file's metadata."""
     tensors = {name: tensor for name, tensor in state.items() if isinstance(tensor, Tensor)}
     try:
         metadata = {METADATA: json.dumps(description)} if description else {}
-        return _write(path, tensors, {"format": "pt", **metadata}, private=False)
+        return _write(path, tensors, {"format": "pt", **metadata, **(more or {})}, private=False)
     except OSError as error:
         raise LearnerError("disk", f"model not written to {path}: {_reason(error)}") from error
 

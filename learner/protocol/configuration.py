@@ -86,3 +86,4 @@ class Configured:
     # If the checkpoint has a script's steps that are not mixed yet: how many rounds they cover.
     resumed_span: int = 1
     revision: str = UNKNOWN_REVISION  # of the job's algorithm (`learner.algorithms.revisions`)
+    large_frozen: str = ""  # for a script: the digest of its frozen weights without the small ones

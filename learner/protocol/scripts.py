@@ -40,3 +40,4 @@ class ScriptTold:
     untrained_hashes: tuple[str, ...] = ()  # see `gossipd.script.model.untrained`
     buffers: tuple[str, ...] = ()  # the names of the buffers that are exchanged
     best: str = ""  # its argument `best`, with the sign
+    small_frozen_hashes: tuple[str, ...] = ()  # see `gossipd.script.model.agreement`

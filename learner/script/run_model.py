@@ -43,6 +43,7 @@ from learner.training.local_training import State
 # A checkpoint's tensors.
 PROPERTIES_KEY = "script.facts"
 HASHES_KEY = "script.frozen"
+SMALL_HASHES_KEY = "script.small_frozen"
 OPTIMIZER_KEY = "script.optimizer"
 TOO_OLD = "its copy of gossipd is too old for a job with privacy.secure_aggregation; upgrade it"
 HAS_TRAINED = (
@@ -78,6 +79,8 @@ class RunModel:
         """`layout` is the layout of an earlier script, or None. Raises LearnerError (model)."""
         self.properties: Properties = {}
         self.frozen_hashes: tuple[str, ...] = ()
+        self.small_frozen_hashes: tuple[str, ...] | None = None
+        """Those of them that must stay on this peer; None if no script has said which."""
         self.optimizer: dict[str, str] = {}
         """The settings of the first script's optimizers."""
         self.has_weights = False  # whether the shared memory has been filled with weights
@@ -149,6 +152,8 @@ class RunModel:
             )
         self.properties = properties | self.properties
         self.frozen_hashes = self.frozen_hashes or hashes
+        if self.frozen_hashes == hashes and hello.small_frozen_hashes is not None:
+            self.small_frozen_hashes = hello.small_frozen_hashes
 
     def grow(self) -> None:
         """Switch to the new memory. The learner then saves a checkpoint, and restarts."""
@@ -157,6 +162,7 @@ class RunModel:
         self._shared = self.growth.memory
         self.properties = _all_properties(self.growth.hello)
         self.frozen_hashes = self.growth.hello.frozen_hashes
+        self.small_frozen_hashes = self.growth.hello.small_frozen_hashes
         self.growth = None
         # With secure aggregation, keep the joint values of the old layers. The script's copy may be
         # rounded, or trained further.
@@ -188,6 +194,8 @@ class RunModel:
             state[PROPERTIES_KEY] = _tensor(encode((), self.properties))
         if self.frozen_hashes:
             state[HASHES_KEY] = _tensor("\n".join(self.frozen_hashes).encode())
+        if self.frozen_hashes and self.small_frozen_hashes is not None:
+            state[SMALL_HASHES_KEY] = _tensor(json.dumps(self.small_frozen_hashes).encode())
         if self.optimizer:
             state[OPTIMIZER_KEY] = _tensor(json.dumps(self.optimizer).encode())
         return state
@@ -198,6 +206,8 @@ class RunModel:
             self.properties = to_properties(decode(bytes(state[PROPERTIES_KEY].numpy())))
         if HASHES_KEY in state and not self.frozen_hashes:
             self.frozen_hashes = tuple(bytes(state[HASHES_KEY].numpy()).decode().split("\n"))
+        if SMALL_HASHES_KEY in state and self.small_frozen_hashes is None:
+            self.small_frozen_hashes = tuple(json.loads(bytes(state[SMALL_HASHES_KEY].numpy())))
         if OPTIMIZER_KEY in state and not self.optimizer:
             self.optimizer = json.loads(bytes(state[OPTIMIZER_KEY].numpy()))
 

@@ -111,6 +111,7 @@ class NamedTensors(nn.Module):
         # name of a tied weight to its exchanged name. `constants` are not exchanged at all.
         tied = layout.rest.get("tied", {})
         constants = layout.rest.get("constants", {})
+        self.unhashed = tuple(layout.rest.get("unhashed", ()))  # see `learner.metadata.model_hash`
         self._tensors = {
             **exchanged,
             **{name: exchanged[first] for name, first in tied.items() if first in exchanged},
@@ -129,7 +130,12 @@ def layout_of(hello: Hello, *, buffers: bool) -> Layout:
     LearnerError (layout) if two tensors have the same name.
     """
     shapes = [*hello.parameters, *(hello.buffers if buffers else ())]
-    return _layout(shapes, len(hello.parameters), hello.state_extras)
+    extras = dict(hello.state_extras)
+    # BatchNorm's counters tell only the steps before `attach`.
+    constants = extras.get("constants", {})
+    if unhashed := [name for name in constants if not name.endswith("num_batches_tracked")]:
+        extras["unhashed"] = dict.fromkeys(unhashed, True)
+    return _layout(shapes, len(hello.parameters), extras)
 
 
 def stored_layout(checkpoints: Path) -> Layout | None:

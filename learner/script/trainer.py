@@ -189,6 +189,7 @@ class ScriptTrainer:
             hello.untrained_hashes,
             buffers,
             hello.best,
+            hello.small_frozen_hashes or (),
         )
 
     def _reset_guard(self) -> None:

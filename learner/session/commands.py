@@ -202,6 +202,9 @@ class Session:
     def configured(self) -> Answer:
         """Build the reply to Configure, with the model's description as its payload."""
         marks = self._script.model.frozen_hashes if self._script else self._marks
+        # The marks of a script's small tensors would give their values away, and stay here.
+        small_marks = self._script.model.small_frozen_hashes if self._script else None
+        public_marks = tuple(mark for mark in marks if mark not in (small_marks or ()))
         reply = messages.Configured(
             layout=assembly.compatibility_digest(self._layout, self._data, self._trainer.x[0]),
             layout_text=assembly.describe(self._layout, self._data, self._trainer.x[0]),
@@ -230,11 +233,12 @@ class Session:
             test_groups=self._data.held_out_groups,
             data_since=self._run_data.since,
             data_changed=self._run_data.changed,
-            frozen=frozen.digest(marks),
+            frozen="" if small_marks else frozen.digest(marks),
+            large_frozen="" if small_marks is None else frozen.digest(public_marks),
             meaning=tensors.meaning(self._facts, marks) if self._script else "",
             resumed_span=self._script.resumed_span if self._script else 1,
         )
-        return reply, self._description(marks)
+        return reply, self._description(public_marks)
 
     def _description(self, marks: tuple[str, ...]) -> memoryview:
         """Encode the tensors' shapes and the facts as JSON. If two peers' hashes differ, they

@@ -34,7 +34,7 @@ from daemon.job.provenance.statements import (
 )
 from gossipd.system.files import whole_file
 from learner.metadata.checkpoint_metadata import MAX_HEADER_BYTES, PREFIX_BYTES
-from learner.metadata.model_hash import model_sha256
+from learner.metadata.model_hash import UNHASHED, model_sha256
 from overlay.identity.certificates import (
     BadCertificate,
     Certified,
@@ -161,7 +161,8 @@ def verify(path: Path) -> Verified:
             # The hash is right. But anybody can compute one, so check the signatures too.
             file.seek(0)
             header = _header(file)
-            text = header.pop(METADATA)[PROVENANCE]
+            metadata = header.pop(METADATA)
+            text = metadata[PROVENANCE]
             if json.loads(text)["format"] != FORMAT:
                 raise NotVerified(
                     "its provenance is of a later version of gossipd; upgrade this one"
@@ -172,7 +173,9 @@ def verify(path: Path) -> Verified:
             provenance = Provenance(enclosed.run, enclosed.model_sha256, enclosed.signed)
             # Called only to decode every statement; an invalid statement raises an error.
             provenance.to_json()
-            return Verified(_tensors_sha256(file, header), provenance, network, exporter)
+            unhashed = json.loads(metadata.get(UNHASHED, "[]"))
+            hashed = {name: tensor for name, tensor in header.items() if name not in unhashed}
+            return Verified(_tensors_sha256(file, hashed), provenance, network, exporter)
         except (BadCertificate, ValueError, KeyError, TypeError, OverflowError, RecursionError):
             raise NotVerified(f"its provenance or its header is not valid, so {CHANGED}") from None
 

@@ -39,6 +39,7 @@ from overlay.wire.codec import Codec, Packed, since
 MAX_NOTE_BYTES = 48 * 1024
 MAX_VERSION = 2**53 - 1
 MAX_NOTICE = 32_768
+BLINDING_SINCE = 26  # the protocol version from which small tensors are compared blinded
 # A prefix of `TrainState.facts` in a run that an earlier release began without comparing that
 # digest. Peers then mix their models even if their digests differ.
 LENIENT = "~"
@@ -104,7 +105,7 @@ class JobOffer(Packed, frozen=True, tag="job!"):
 
 
 # Two states that are equal in these fields are compatible (`TrainState.fits`).
-_COMPARED = attrgetter("layout", "facts", "meaning", "preparation", "frozen")
+_COMPARED = attrgetter("layout", "facts", "meaning", "preparation", "frozen", "large_frozen")
 
 
 class TrainState(Packed, frozen=True, tag="train"):
@@ -123,7 +124,9 @@ class TrainState(Packed, frozen=True, tag="train"):
 
     The model:
     - `layout`: the digest of the model's layout. `layout_text` describes the layout for display.
-    - `frozen`: the digest of the frozen weights (`gossipd.script.model.frozen`), or ''.
+    - `frozen`: the digest of the frozen weights (`gossipd.script.model.frozen`), or ''. It is ''
+      if a script has small ones, whose values it would give away.
+    - `large_frozen`: that of a script's frozen weights without the small ones, or ''.
     - `freezing`: the version of the rule that decides which layers are frozen (`model.freezing`);
       0 where that makes no difference.
 
@@ -163,6 +166,7 @@ class TrainState(Packed, frozen=True, tag="train"):
     is_spent: Annotated[bool, since(JOINT_SINCE)] = False
     fetched_bytes: Annotated[int, since(FETCHES_SINCE)] = 0
     first_sha256: Annotated[str, since(FETCHES_SINCE)] = ""
+    large_frozen: Annotated[str, since(BLINDING_SINCE)] = ""
 
     def __post_init__(self) -> None:
         if self.state not in _STATE_BY_NAME:
@@ -176,7 +180,10 @@ class TrainState(Packed, frozen=True, tag="train"):
             raise ValueError("number out of range")
         if max(map(len, (self.run, self.layout, self.layout_text, self.facts, self.frozen))) > 128:
             raise ValueError("text too long")
-        if len(self.meaning) > MAX_MEANING or len(self.first_sha256) > 64:
+        if (
+            len(self.meaning) > MAX_MEANING
+            or max(len(self.first_sha256), len(self.large_frozen)) > 64
+        ):
             raise ValueError("text too long")
 
     @property
@@ -197,7 +204,7 @@ class TrainState(Packed, frozen=True, tag="train"):
 
     def has_body_of(self, other: TrainState) -> bool:
         """Whether the frozen weights of both models are the same, as far as they are known."""
-        return agree(self.frozen, other.frozen)
+        return agree(self.frozen, other.frozen) and agree(self.large_frozen, other.large_frozen)
 
     def prepares_like(self, other: TrainState) -> bool:
         """Whether both peers preprocess their data alike: the versions of their preparations are

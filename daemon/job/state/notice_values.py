@@ -106,14 +106,24 @@ class Scores(msgspec.Struct, frozen=True):
     metrics: Annotated[dict[MetricName, float], msgspec.Meta(max_length=MAX_SCORES)]
 
 
-class Untrained(msgspec.Struct, frozen=True):
+MAX_TENSORS = 256  # in one comparison. It bounds the work that another member can cause
+
+
+class Untrained(msgspec.Struct, frozen=True, omit_defaults=True):
     """A member's tensors that are not trained (`daemon.job.scripts.untrained`).
 
-    - `hashes`: their hashes, from the member with which the others compare;
-    - `differing`: from any other member, the names of the tensors in which it differs.
+    The member with which the others compare sends:
+    - `points`: its blinded hashes, by the tensor's name;
+    - `answers`: its answer to each open question, by the question's id.
+
+    Any other member sends one of these:
+    - `question`: its own blinded hashes;
+    - `differing`: the names of the tensors in which it differs.
     """
 
-    hashes: tuple[str, ...] = ()
+    points: Annotated[dict[str, tuple[str, str]], msgspec.Meta(max_length=MAX_TENSORS)] = {}
+    answers: dict[str, tuple[str, ...]] = {}
+    question: Annotated[dict[str, tuple[str, str]], msgspec.Meta(max_length=MAX_TENSORS)] = {}
     differing: tuple[str, ...] = ()
 
 

@@ -58,6 +58,7 @@ def train_state_of(progress: Progress) -> TrainState:
         preparation=progress.data.preparation,
         depends_on_preparation=progress.data.depends_on_preparation,
         frozen=progress.model.frozen,
+        large_frozen=progress.model.large_frozen,
         freezing=progress.model.freezing,
         has_converted_colours=progress.data.has_converted_colours,
         meaning=progress.data.meaning,

@@ -98,6 +98,7 @@ class LoadedModel:
     size_bytes: int = 0  # 0 if it is not known yet
     # A digest of the frozen weights, and the version of the rule that has chosen the frozen layers.
     frozen: str = ""
+    large_frozen: str = ""  # as in `TrainState`
     freezing: int = 0
 
 

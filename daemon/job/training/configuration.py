@@ -277,6 +277,7 @@ class Configuration:
             local.remember({"device": configured.device})
         progress.data.inputs_digest = await self._inputs_digest(posted.run, configured)
         progress.model.frozen = configured.frozen
+        progress.model.large_frozen = configured.large_frozen
         progress.data.meaning = configured.meaning
         if configured.notes and configured.notes != progress.data.notes:
             local.report("data.notes", {"run": posted.run, "notes": list(configured.notes)})

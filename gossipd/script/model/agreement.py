@@ -3,6 +3,10 @@
 The daemon compares them with those of other peers. Frozen weights are described twice.
 `frozen_hashes_of` hashes all their values. `properties_of` hashes only a sample of the values,
 because earlier releases compare that sample.
+
+A *small* frozen parameter may be computed from an owner's records, as class weights are, and its
+hash would give it away. So it is in no sample, and the daemon compares it blinded. The weight and
+the bias of an ordinary layer do not count, because they are drawn or trained.
 """
 
 from __future__ import annotations
@@ -24,13 +28,15 @@ if TYPE_CHECKING:
     from gossipd.script.processes.ranks import Ranks
 
 COMPARED_VALUES = 4096  # about this many values of a frozen tensor are in its sample
+# A frozen parameter with more values cannot be guessed, even if each has only a few possibilities.
+MAX_SMALL_VALUES = 32
 # A property with more or longer strings is sent as a digest.
 MAX_STRINGS = 2000
 MAX_STRING_LENGTH = 80
 
 
 def properties_of(
-    model: Any, agree: Mapping[str, Any] | None, ranks: Ranks, excluded: Container[int] = ()
+    model: Any, agree: Mapping[str, Any] | None, ranks: Ranks, excluded: Iterable[int] = ()
 ) -> dict[str, list[str]]:
     """Return the properties for the values in `agree` and for the sample of the frozen weights.
 
@@ -40,7 +46,7 @@ def properties_of(
     properties = {name: _to_strings(name, value) for name, value in (agree or {}).items()}
     samples = [
         f"{name} {_sample_hash(weight)}"
-        for name, weight in _frozen_weights(model, ranks, excluded)
+        for name, weight in _frozen_weights(model, ranks, {*excluded, *_small_parameters(model)})
         if weight.is_floating_point()
     ]
     if samples:
@@ -55,6 +61,35 @@ def frozen_hashes_of(model: Any, ranks: Ranks, excluded: Iterable[int] = ()) -> 
         frozen.hash_tensor(name, weight)
         for name, weight in _frozen_weights(model, ranks, excluded=unused)
     ]
+
+
+def small_frozen_hashes_of(model: Any, ranks: Ranks, excluded: Iterable[int] = ()) -> list[str]:
+    """Return those results of `frozen_hashes_of` that are of small parameters."""
+    every = {id(weight) for module in modules_of(model) for weight in module.parameters()}
+    return frozen_hashes_of(model, ranks, {*excluded, *(every - _small_parameters(model))})
+
+
+def _small_parameters(model: Any) -> set[int]:
+    """Return the ids of the small frozen parameters."""
+    return {
+        id(weight)
+        for module in modules_of(model)
+        for layer in module.modules()
+        for name, weight in layer.named_parameters(recurse=False)
+        if not weight.requires_grad
+        and weight.numel() <= MAX_SMALL_VALUES
+        and not _is_layer_weight(layer, name)
+    }
+
+
+def _is_layer_weight(layer: torch.nn.Module, name: str) -> bool:
+    """Whether a parameter is the weight or bias of an ordinary layer. A loss's class weights may be
+    called `weight` too.
+    """
+    if name not in ("weight", "bias"):
+        return False
+    has_matrix = getattr(getattr(layer, "weight", None), "ndim", 0) >= 2
+    return has_matrix or hasattr(layer, "reset_parameters") or "Norm" in type(layer).__name__
 
 
 def optional_properties_of(

@@ -11,7 +11,8 @@ too: a difference in them is refused (`gossipd.script.model.frozen`).
 With several models, a tensor is named "model:name" here. Its exchanged name is "model.name", and
 a declaration has only "name".
 
-Only `untrained_hashes` needs torch. The daemon and the laboratory compare its results.
+Only `untrained_hashes` needs torch. The laboratory compares its results as they are, and daemons
+compare them blinded.
 """
 
 from __future__ import annotations

@@ -45,8 +45,10 @@ class Hello:
     """Properties such as a vocabulary, which are compared only with peers that have them too."""
     frozen_hashes: tuple[str, ...] = ()
     """The hash of each whole frozen tensor."""
+    small_frozen_hashes: tuple[str, ...] | None = None
+    """Those of them that could be guessed, and so leave this peer only blinded."""
     untrained_hashes: tuple[str, ...] = ()
-    """Those of its buffers and other tensors (`gossipd.script.model.untrained`)."""
+    """The hashes of its buffers and other tensors (`gossipd.script.model.untrained`)."""
     has_grown: bool = False
     """Whether the script has unfrozen further layers since it first attached."""
     are_new_layers_untrained: bool = False
@@ -170,6 +172,7 @@ _HELLO_KEYS: _Keys = {
     "facts": ("properties", to_properties),
     "meaning": ("optional_properties", to_properties),
     "frozen": ("frozen_hashes", _to_strings),
+    "small_frozen": ("small_frozen_hashes", _to_strings),
     "constants": ("untrained_hashes", _to_strings),
     "grown": ("has_grown", bool),
     "untrained": ("are_new_layers_untrained", bool),

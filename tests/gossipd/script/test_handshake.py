@@ -27,6 +27,7 @@ HELLO = {
     "real_steps": True,
     "facts": {"classes": ["cat", "dog"]},
     "frozen": ["base float32 0a 0b 1 1"],
+    "small_frozen": [],
     "meaning": {"r": ["8"]},
     "by_clock": True,
     "uncorrected": "",
