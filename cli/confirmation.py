@@ -7,10 +7,10 @@ fingerprint in the user's cache folder.
 Rules kept here:
 - with --shown, only that fingerprint is confirmed, and notes do not count;
 - a bare flag is refused if there are notes on its subject, and none has the current fingerprint.
-  Without a note it confirms what is there, as unattended use needs;
+  Without a note it confirms what is there, as unattended use needs, unless that needs a look;
 - a command that names no job may be meant for the last job that asked, so that note counts too;
 - a refusal shows nothing and changes no note, so repeating the command does not help;
-- a note ends with a confirmation, also one that the daemon got from elsewhere, or after NOTE_S.
+- a note ends only with a confirmation, also one that the daemon got from elsewhere.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ import argparse
 import json
 import os
 import sys
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
@@ -32,10 +31,8 @@ from gossipd.fingerprints import changed_meanwhile, differs, fingerprint
 from gossipd.system.folders import cache_folder
 from gossipd.system.private import make_private_folder
 
-# A guess: long enough to read a job. A look can hold up an unattended command for this long.
-NOTE_S = 3600
 OTHER_JOB = (
-    "nothing was confirmed, because you have just looked at another job; name the one that you"
+    "nothing was confirmed, because your last look was at another job; name the one that you"
     " mean: gossipctl --job NAME …"
 )
 
@@ -87,6 +84,7 @@ class Confirmation:
     checked: Sequence[Subject] = ()  # whose notes bind a bare flag; by default the `subjects`
     job_id: str | None = None  # None if it is about no job, or the daemon is too old to say
     last_confirmed: str = ""  # what the daemon has last had confirmed, by any client
+    why_look: str = ""  # if set, a bare flag counts only after a look at the whole, for this reason
 
     @property
     def flag(self) -> str:
@@ -125,6 +123,12 @@ class Confirmation:
             seen = [note.fingerprint for note in notes]
             if notes and all(self._is_of_other_job(note) for note in notes):
                 raise ControlError(REFUSED, OTHER_JOB)
+            is_read = any(
+                note.fingerprint == self.fingerprint and not note.is_partial for note in notes
+            )
+            if self.why_look and not is_read:
+                unread = f"nothing was confirmed, because {self.why_look}"
+                raise ControlError(REFUSED, f"{unread}; read it first: {self.look_again}")
         if seen and all(differs(earlier, self.fingerprint) for earlier in seen):
             raise ControlError(REFUSED, changed_meanwhile(self.what, self.look_again))
 
@@ -149,11 +153,10 @@ class Confirmation:
         notes = []
         for file in map(_note_file, subjects):
             try:
-                age_s = time.time() - file.stat().st_mtime
                 note = _Note(**json.loads(file.read_bytes()))
             except (OSError, ValueError, TypeError):  # there is none, or `note_shown` has warned
                 continue
-            if age_s < NOTE_S and not self._was_confirmed_since(note):
+            if not self._was_confirmed_since(note):
                 notes.append(note)
         return notes
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from cli.confirmation import Confirmation, job_confirmation
@@ -102,7 +102,7 @@ def approve_command(target: Target) -> str:
 
 def confirmation_of(target: Target, answer: ShownJob) -> Confirmation:
     """Return what an approval of the job would confirm now."""
-    return job_confirmation(
+    confirmation = job_confirmation(
         "job approve",
         target,
         {"name": answer["job"].get("name", ""), **answer},
@@ -111,6 +111,7 @@ def confirmation_of(target: Target, answer: ShownJob) -> Confirmation:
         look_again=approve_command(target),
         asks=waits_for_owner(answer),
     )
+    return replace(confirmation, why_look=answer.get("weakening", ""))
 
 
 def approve(target: Target, arguments: Arguments) -> None:

@@ -36,15 +36,15 @@ if TYPE_CHECKING:
     from gossipd.api.approval import ShownJob
 
 TO_RETURN = "to take part after all: gossipctl job approve"
-AFTER_RESTORE = "after a restore, --approve does not approve the job: gossipctl job approve"
+TO_APPROVE = "so it waits for you: gossipctl job approve"
 TERMINAL = threading.Lock()  # one question at a time
 
 
 def watch_jobs(target: Target, *, approves: bool, asks: bool) -> None:
     """Start both threads.
 
-    `approves` is the flag --approve, which approves one job without a question: the earliest that
-    waits. `asks` says that there is a terminal in which to ask.
+    `approves` is the flag --approve, which gives the data directory's first approval without a
+    question. `asks` says that there is a terminal in which to ask.
     """
     if asks:
         # In a shell's background, a read from the terminal would otherwise suspend the daemon.
@@ -79,11 +79,8 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
                 continue
             if not answer.get("unapproved"):  # the reason why the job waits for the owner
                 continue
-            if approves and answer.get("code"):
-                print("the job brings code, so it waits for you: gossipctl job approve", flush=True)
-                approves = False
-            if approves and answer.get("restored"):
-                print(AFTER_RESTORE, flush=True)
+            if approves and (reason := _why_flag_does_not_count(answer)):
+                print(f"{printable_lines(reason)}, {TO_APPROVE}", flush=True)
                 approves = False
             if approves:
                 _approve_unasked(target, answer)
@@ -97,24 +94,35 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
             return
 
 
+def _why_flag_does_not_count(answer: ShownJob) -> str:
+    """Say why --approve does not approve a job that waits; '' if it does."""
+    if answer.get("code"):
+        return "the job brings code"
+    if answer.get("restored"):
+        return "after a restore, --approve does not approve the job"
+    if weakening := answer.get("weakening"):
+        return weakening
+    if answer.get("approved_run"):
+        return "--approve gives only a data directory's first approval, and the job needs another"
+    return ""
+
+
 def _watch_members(target: Target, approves: bool, asks: bool) -> None:
     """Approve or ask about the members for which secure sums wait (the event "circle.lacks").
 
     Here --approve is meant for a founder that starts with a job: it submits the job while it is
-    alone, so too few members count for the first sum. The flag covers only that situation, so that
-    a later restart with the same flags approves no new member.
+    alone, so too few members count for the first sum. The flag covers only that situation in the
+    job's first version, so that a later restart with the same flags approves no new member.
     """
-    runs: list[str] = []  # those that have needed an approval of members, the earliest first
     for _ in follow(target, prefix="circle.lacks", since=0):
         with TERMINAL:
             answer = call(target, "job.show")
             if answer["job"] is None or answer["unapproved"] or not waits_for_owner(answer):
                 continue
-            runs.append(answer["run"])
             sums = answer["sums"]
             assert sums is not None  # an approved job waits only for the members of its sums
             are_few = sum(member["counts"] for member in sums["members"]) < sums["smallest"]
-            is_first = answer["run"] == runs[0] and not call(target, "train.status")["round"]
+            is_first = answer["version"] == 1 and not call(target, "train.status")["round"]
             if approves and is_first and are_few:
                 _approve_unasked(target, answer)
             elif asks:

@@ -116,7 +116,8 @@ def add_flags(parser: Any) -> None:
     add(
         "--approve",
         action="store_true",
-        help="approve the first job that asks for your data, unseen; later ones wait for you",
+        help="approve the first job that asks for your data, unseen; it counts once for a data"
+        " directory, and later versions wait for you",
     )
     add("--datasets", metavar="DIR", help="folder with torchvision data sets")
     add("--part", metavar="K/N", help="this peer's part of a shared data set; default: a free one")

@@ -77,6 +77,8 @@ def warnings(answer: ShownJob) -> list[str]:
         sentences.append(f"Your site has {kind}. If you approve, {effect}.")
     elif answer.get("restored"):
         sentences.append(RESTORED)
+    if weakening := answer.get("weakening"):
+        sentences.append(f"{weakening[0].upper()}{weakening[1:]}.")
     if request := answer.get("lower_threshold"):
         sentences.append(on_threshold(request, is_open=bool(open_threshold(answer))))
     if answer.get("code"):

@@ -92,6 +92,11 @@ class ShownJob(JobStanding):
     job: Annotated[dict[str, Any], "its settings by section, as in job.toml"]
     job_id: Annotated[str, "the id of an added job; '' for the network's first job"]
     approved_run: Annotated[str, "the run that the owner approved last, or ''"]
+    weakening: Annotated[
+        str,
+        "how an approval would give away more than before, or ''. A client that approves by itself"
+        " must leave such a version to the owner",
+    ]
     restored: Annotated[bool, "whether it waits for an approval after a restore from a backup"]
     no_regression: Annotated[str, "why the regression that it asks for is not expected, or ''"]
     data_change: Annotated[DataChange | None, "null unless totals wait for its approval"]

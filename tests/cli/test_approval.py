@@ -169,3 +169,17 @@ def test_the_flag_approves_nothing_after_a_restore(daemon, waiting, capsys):
     _watch_job(waiting, True, False)
     assert "after a restore, --approve does not approve" in capsys.readouterr().out
     assert "job.approve" not in [method for method, _ in daemon.calls]
+
+
+@pytest.mark.parametrize(
+    ("answer", "reason"),
+    [
+        ({"approved_run": "2-fedcba9876543210"}, "only a data directory's first approval"),
+        ({"weakening": "the job x drops differential privacy"}, "drops differential privacy"),
+    ],
+)
+def test_the_flag_counts_once_and_gives_no_more_away(daemon, waiting, capsys, answer, reason):
+    daemon.results["job.show"] |= answer
+    _watch_job(waiting, approves=True, asks=False)
+    assert reason in capsys.readouterr().out
+    assert "job.approve" not in [method for method, _ in daemon.calls]

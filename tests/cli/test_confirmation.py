@@ -8,7 +8,6 @@ import time
 
 import pytest
 
-from cli.confirmation import NOTE_S
 from cli.peer import approval as in_daemons_terminal
 from gossipd.client import REFUSED, USAGE, Target
 from learner.job.reading import job_from_table
@@ -255,14 +254,32 @@ def test_the_question_in_the_daemons_terminal_counts_as_a_look(owner, data_dir, 
     assert owner.types("job approve --yes")[0] == REFUSED
 
 
-def test_an_old_look_stops_no_bare_flag_but_a_fingerprint_lasts(owner, tmp_path):
-    suggested = owner.suggestion("job approve")
+def test_a_look_binds_a_bare_flag_however_old_it_is(owner, tmp_path):
+    owner.suggestion("job approve")
     owner.change({"run": NEXT_RUN})
-    then = time.time() - NOTE_S - 1
+    then = time.time() - 400 * 86400
     for note in (tmp_path / "cache/gossipd/shown").iterdir():
         os.utime(note, (then, then))
-    assert owner.types(f"job approve {suggested}")[0] == REFUSED
-    assert owner.types("job approve --yes")[0] == 0
+    assert (owner.types("job approve --yes")[0], owner.confirmed()) == (REFUSED, [])
+
+
+@pytest.mark.parametrize("flag", ["--yes", f"--code {CODE['hash']}"])
+def test_a_bare_flag_gives_more_away_only_after_a_look_at_the_whole(owner, flag):
+    owner.change({"weakening": "the job ward raises ε from 1 to 8", "code": CODE})
+    assert owner.types("job code")[0] == 0
+    code, text = owner.types(f"job approve {flag}")
+    assert (code, owner.confirmed()) == (REFUSED, [])
+    assert "raises ε from 1 to 8; read it first: gossipctl job approve" in text
+    assert "ATTENTION: The job ward raises ε from 1 to 8." in owner.types("job approve")[1]
+    assert owner.types(f"job approve {flag}")[0] == 0
+
+
+def test_a_fingerprint_names_a_version_that_gives_more_away(owner, tmp_path, environment):
+    owner.change({"weakening": "the job ward drops differential privacy"})
+    suggested = owner.suggestion("job approve")
+    environment.setenv("XDG_CACHE_HOME", str(tmp_path / "another user"))
+    assert owner.types("job approve --yes")[0] == REFUSED
+    assert owner.types(f"job approve {suggested}")[0] == 0
 
 
 def test_without_a_cache_the_owner_is_told_and_the_fingerprint_protects(owner, tmp_path):

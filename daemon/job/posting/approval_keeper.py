@@ -4,14 +4,15 @@ The owner approves them together with the job. This module keeps them up to date
 `LocalPeer.approvals` (`daemon.job.state.approved_members`), whose field `named` has their ids. An
 *open* approval names no members yet: all that are present count, until this peer's first sum.
 
-It also fills in the smallest group of a submitted job. And it stores the smallest group and the
-recipients of the last job that could run here, so that the board notices a job that protects less.
+It also fills in the smallest group of a submitted job. And it stores how the last version protects
+the owner, so that the board notices one that gives away more.
 
 Rules kept here:
 - an approval names the members that were shown to the owner. Submitting a job approves the members
   that are present. If they are too few, and this owner is not asked about such jobs, the approval
   stays open;
-- a later version of the job that needs no new approval gets the members of the last approval;
+- a later version of the job that needs no new approval gets the members of the last approval, also
+  if that was open;
 - a job that is submitted automatically keeps the members of the run before, even at the leader,
   because the owner has not seen who has joined meanwhile. There are two such jobs: a run that this
   peer's script submits, and the *fallback* with dpsgd in place of scaffold, which gossipd submits
@@ -27,10 +28,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection
+from dataclasses import replace
+
+import msgspec
 
 from daemon.job.posting.board import JobBoard, JobRejected
-from daemon.job.posting.consent import smallest_group
 from daemon.job.posting.posted_job import PostedJob
+from daemon.job.posting.protection import Protection, smallest_group
 from daemon.job.state.approved_members import APPROVED, able_to_sum, approval_entry, last_sum_entry
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.defaults import is_fallback
@@ -38,8 +42,7 @@ from learner.job.secure_sums import MIN_MEMBERS, check_members, for_members
 from learner.job.settings import Job
 
 LAST_APPROVAL = "approved last"  # a copy of the newest approval is stored under this run name
-SMALLEST_GROUP_KEY = "smallest_group"  # where the store has `JobBoard.smallest_before`
-RECIPIENTS_KEY = "recipients"  # and `JobBoard.recipients_before`
+PROTECTION_KEY = "protection"  # where the store has `JobBoard.protection`
 HOW_TO_APPROVE = "look at them and approve them with: gossipctl job approve"
 
 
@@ -179,17 +182,16 @@ class ApprovalKeeper:
         posted = board.posted
         if posted is None:
             return
-        board.smallest_before = int(self._local.store.get(SMALLEST_GROUP_KEY, "0"))
-
-        board.recipients_before = tuple(json.loads(self._local.store.get(RECIPIENTS_KEY, "[]")))
+        if self._loaded is None:
+            board.protection = self._stored_protection()
         # A run without an approval of its own may inherit one: from the run that it replaces, or
-        # else from the owner's last approval, if that covers this version of the job too.
+        # else from the owner's last approval, if this version needs none.
         inherited = None
         is_later_version = posted.run != board.approval.run
         if posted.job.privacy.secure_aggregation:
             if replaced := self._replaced_run(posted.job, is_own=posted.run == board.own_run):
                 inherited = approvals.stored(replaced)
-            elif is_later_version and board.is_approved(posted):
+            elif is_later_version and self._keeps_members(posted):
                 inherited = approvals.stored(LAST_APPROVAL)
         self._loaded = posted
         approvals.begin_run(posted.run, posted.job.peers_needed, otherwise=inherited)
@@ -198,6 +200,39 @@ class ApprovalKeeper:
             members, origin = inherited  # `origin` says whether the owner was asked
             self._local.remember(approval_entry(posted.run, members, origin))
         self._update_approval(posted)
+
+    def _keeps_members(self, posted: PostedJob) -> bool:
+        """Whether a later version runs with the members of the last approval. That includes a
+        script's version, about which its owner is not asked."""
+        board = self._board
+        return board.is_approved(posted) or (board.sets_protection and not board.asks(posted.job))
+
+    def _stored_protection(self) -> Protection:
+        """Read the protection of the version before. Releases up to 0.8.0 have stored two of its
+        fields, and the others follow from the approved job."""
+        store = self._local.store
+        if text := store.get(PROTECTION_KEY):
+            return msgspec.json.decode(text, type=Protection)
+        approved = self._board.approval.job
+        return replace(
+            Protection() if approved is None else self._board.protection_of(approved),
+            smallest_group=int(store.get("smallest_group", "0")),
+            recipients=tuple(json.loads(store.get("recipients", "[]"))),
+        )
+
+    def _update_protection(self, posted: PostedJob) -> None:
+        """Store how the current version protects the owner, if the next one is held to that."""
+        board = self._board
+        if not board.sets_protection:
+            return
+        protection = board.protection_of(posted.job)
+        if protection != board.protection:
+            board.protection = protection
+            self._local.remember({PROTECTION_KEY: msgspec.json.encode(protection).decode()})
+        # The members of an open approval are known only after the first sum.
+        approvals = self._local.approvals
+        if approvals.named and approvals.stored(LAST_APPROVAL) is None:
+            self._local.remember(approval_entry(LAST_APPROVAL, approvals.named, approvals.origin))
 
     async def keep(self) -> None:
         """Update the approval whenever members change, until cancelled.
@@ -220,20 +255,10 @@ class ApprovalKeeper:
     def _update_approval(self, posted: PostedJob) -> None:
         """Remember how well this job protects, and apply key changes, revocations and departures to
         the approval."""
+        self._update_protection(posted)
         local = self._local
-        board = self._board
         approvals = local.approvals
-
-        smallest = smallest_group(posted.job)
-        recipients = posted.job.study.recipients
-        has_changed = (smallest, recipients) != (board.smallest_before, board.recipients_before)
-        if has_changed and self._may_run_here(posted):
-            board.smallest_before = smallest
-            board.recipients_before = recipients
-            local.remember(
-                {SMALLEST_GROUP_KEY: str(smallest), RECIPIENTS_KEY: json.dumps(recipients)}
-            )
-        if not smallest:  # no secure aggregation
+        if not posted.job.privacy.secure_aggregation:
             return
 
         current_id_of = local.overlay.members.revocations.successor  # gives '' if revoked
@@ -258,10 +283,22 @@ class ApprovalKeeper:
             approvals.not_training = not_training
             local.touch()
 
-    def _may_run_here(self, posted: PostedJob) -> bool:
-        return not (posted.refused or self._board.unapproved or self._local.is_outside)
-
     # What the owner needs to know.
+
+    def weakening(self) -> str:
+        """Say how an approval would give away more than the last version did; '' if it would not.
+        Further members do so, unless the last approval has too few for any sum."""
+        posted = self._secure_job()
+        last = self._local.approvals.stored(LAST_APPROVAL)
+        if self._board.weakening or posted is None or last is None:
+            return self._board.weakening
+        current_id_of = self._local.overlay.members.revocations.successor
+        approved, _ = last
+        new = self.shown() - set(map(current_id_of, approved))
+        if not new or len(approved) < MIN_MEMBERS:
+            return ""
+        names = ", ".join(sorted(map(self._local.name_of, new)))
+        return f"further members would count for secure aggregation: {names}"
 
     def last_sum_members(self) -> frozenset[str]:
         """Return the group of this peer's last sum, if a sum in another group would reveal an

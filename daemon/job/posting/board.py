@@ -7,9 +7,11 @@ their reason as a sentence, which is empty if there is none.
 Rules kept here:
 - all peers compare jobs by rank, and so end with the same job;
 - a job from the network is checked as strictly as a job file before it is accepted;
-- a job waits for an approval if it *protects less* than the previous job: its secure sums need
-  fewer members, or it gives a closed study's results to further members (*recipients*). This holds
-  even if the owner runs a script, or has given a standing approval;
+- a version that gives away more than the one before (`protection`) waits for an approval that names
+  it, even if the owner runs a script, or has given a standing approval;
+- the version before is the last one that asked for the owner's data, approved or not, because the
+  owner may have read it. So only an approval lowers the protection. An owner who is never asked
+  reads nothing, and is protected only as in the versions that the owner has approved or submitted;
 - after a restore from a backup, the owner may have withdrawn, so any job waits for an approval
   (`daemon.storage.stale_state`).
 """
@@ -21,10 +23,11 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from daemon.installation import UPGRADED, was_upgraded
-from daemon.job.posting.consent import Approval, weakening, why_asked
+from daemon.job.posting.consent import Approval, why_asked
 from daemon.job.posting.job_changes import changes_between
 from daemon.job.posting.owner_limits import OwnerLimits
 from daemon.job.posting.posted_job import PostedJob, digest_of
+from daemon.job.posting.protection import Protection
 from daemon.job.state.messages import MAX_VERSION, JobOffer, Proof
 from gossipd.messages import Message
 from learner.job.data_sources import OWN, is_local, is_public
@@ -76,9 +79,7 @@ class JobBoard:
         self.approve = approve
         self._is_outside = is_outside
         self._last_group = last_group
-        # The minimum size of a secure sum in the last job that could run here.
-        self.smallest_before = 0
-        self.recipients_before: tuple[str, ...] = ()  # that job's `Study.recipients`
+        self.protection = Protection()  # that of the version before; see `sets_protection`
         self.approval = Approval()  # the owner's last approval; empty if there is none
         # By run: why this peer's changed data need a new approval
         # (`gossipd_study.totals.approved_records`).
@@ -124,8 +125,13 @@ class JobBoard:
         just be copied from the current job, which another member may have written. The owner then
         agrees only if they had agreed for the current job, and no site is new.
 
+        Likewise, a job may be a copy of a version that waits because it gives away more. If it does
+        that too, it gets no approval.
+
         `is_repeat` is true if the owner submits the same job again on purpose (`job.repeat`).
         """
+        if self.weakening and self._weakening_by(posted.job):
+            return self.approval
         requested_threshold = asked_threshold(posted.job)  # 0 if the job asks for none
         approves_lower_threshold = bool(requested_threshold)
         if (
@@ -233,13 +239,13 @@ class JobBoard:
 
     def _why_job_waits(self, posted: PostedJob) -> str:
         """Return why a job needs the owner's approval, or '' if it does not."""
-        # The order matters. After a restore, no earlier approval counts. A job that protects less
-        # needs an approval of exactly this run, so it is checked before standing approvals.
+        # The order matters. After a restore, no earlier approval counts. A job that gives away
+        # more needs an approval of exactly this run, so it is checked before standing approvals.
         if self.is_restored:
             return f"{RESTORED}, so {posted.job.name} needs your approval"
         if posted.run == self.approval.run:
             return ""
-        if weakened := self._weakened_protection(posted.job):
+        if weakened := self._weakening_by(posted.job):
             return weakened
         if self.is_approved(posted):
             return ""
@@ -255,18 +261,38 @@ class JobBoard:
         """Return why the owner must be asked before another member's job runs here, or ''."""
         return why_asked(job, approve=self.approve, private_data=self.private_data(job))
 
-    def _weakened_protection(self, job: Job) -> str:
-        """Say how a job protects less than the previous job; '' if it does not, or if the owner is
-        not asked.
-        """
-        # `asks` does not count a script's data as private. Its owner is still asked about a job
-        # that protects less, unless the settings say never to ask.
-        asks_about_script = job.trains_script and self.approve != "never"
-        if not (self.asks(job) or asks_about_script):
+    @property
+    def weakening(self) -> str:
+        """How the current job gives away more than the version before; '' if it does not, or if the
+        owner has approved it."""
+        posted = self.posted
+        if posted is None or posted.run == self.approval.run or self._is_outside():
             return ""
-        return weakening(
-            job, smallest_before=self.smallest_before, recipients_before=self.recipients_before
-        )
+        return self._weakening_by(posted.job)
+
+    def _weakening_by(self, job: Job) -> str:
+        if not self._uses_owners_data(job):
+            return ""
+        return self.protection.weakened_by(job, has_own_source=bool(self.limits.source))
+
+    def protection_of(self, job: Job) -> Protection:
+        """Return how a job protects the data of this peer."""
+        if not self._uses_owners_data(job):
+            return Protection()
+        return Protection.of(job, has_own_source=bool(self.limits.source))
+
+    @property
+    def sets_protection(self) -> bool:
+        """Whether the next version must protect the owner as well as the current one."""
+        posted = self.posted
+        if posted is None or self._is_outside() or not self._uses_owners_data(posted.job):
+            return False
+        may_be_read = self.approve != "never" and not self.weakening
+        return posted.run == self.approval.run or may_be_read
+
+    def _uses_owners_data(self, job: Job) -> bool:
+        """Whether a job has data to protect, or the owner wants to be asked about all jobs."""
+        return job.trains_script or bool(self.private_data(job)) or self.approve == "always"
 
     def private_data(self, job: Job) -> str:
         """Return the source of the private data on which a job trains here, or ''."""

@@ -118,11 +118,6 @@ def kind_of(job: Job) -> str:
     return digest_of(json.dumps(decisive_settings))
 
 
-def smallest_group(job: Job) -> int:
-    """Return the minimum number of members in a secure sum; 0 without secure aggregation."""
-    return job.peers_needed if job.privacy.secure_aggregation else 0
-
-
 def why_asked(job: Job, *, approve: str, private_data: str) -> str:
     """Return why the owner must be asked before another member's job runs here, or ''.
 
@@ -141,21 +136,4 @@ def why_asked(job: Job, *, approve: str, private_data: str) -> str:
         return f"{job.experiment} of the job {job.name} is new"
     if approve == "always":
         return f"the job {job.name} is new"
-    return ""
-
-
-def weakening(job: Job, *, smallest_before: int, recipients_before: tuple[str, ...]) -> str:
-    """Say how a job protects less than the previous job; '' if it does not.
-
-    `smallest_before` is the previous job's `smallest_group`. `recipients_before` lists the sites
-    that got its results (`Study.recipients`).
-    """
-    before = smallest_before
-    now = smallest_group(job)
-    if before and not now:
-        return f"the job {job.name} drops secure aggregation: others would see your model"
-    if now < before:
-        return f"the job {job.name} lowers the smallest group from {before} to {now} members"
-    if new_recipients := job.study.recipients_beyond(recipients_before):
-        return f"the job {job.name} would give what you send to {new_recipients} too"
     return ""

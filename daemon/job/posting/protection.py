@@ -1,0 +1,122 @@
+"""Compares what two versions of a job give away of an owner's data. No I/O.
+
+The one rule of consent: a version that gives away more than the one before waits for an approval
+that names it. No standing approval, flag or restart replaces that. More means:
+- less differential privacy;
+- fewer masks, on updates or on totals;
+- more recipients;
+- other data: a source, a column or a total that the version before did not use.
+
+Code needs no comparison, because an approval always names its hash (`consent.why_asked`).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from daemon.job.posting.posted_job import digest_of
+from learner.job.settings import Job
+from learner.metadata.totals import has_plain_totals, has_totals
+from learner.schema import as_table, toml_value
+
+# The keys of [statistics] that give nothing away by themselves. A lower `least_records` has an
+# approval of its own.
+NO_TOTALS = ("only", "least_records")
+MAX_NAMED = 3  # a reason names this many new uses
+
+
+@dataclass(frozen=True, slots=True)
+class Protection:
+    """How a version protects the owner's data. No version gives away more than `Protection()`."""
+
+    budget: tuple[float, float] | None = None  # ε and δ; None without differential privacy
+    smallest_group: int = 0  # of its secure sums; 0 without secure aggregation
+    masks_totals: bool = False
+    recipients: tuple[str, ...] = ()  # the sites of a closed study; empty for all members
+    uses: tuple[str, ...] | None = None  # the sources, columns and totals in words; None for all
+
+    @classmethod
+    def of(cls, job: Job, *, has_own_source: bool) -> Protection:
+        """`has_own_source` says that the owner's data replace the job's source."""
+        privacy = job.privacy
+        return cls(
+            budget=(privacy.epsilon, privacy.delta) if privacy.active else None,
+            smallest_group=smallest_group(job),
+            masks_totals=has_totals(job) and not has_plain_totals(job),
+            recipients=job.study.recipients,
+            uses=(*_records_used(job, has_own_source=has_own_source), *_totals_used(job)),
+        )
+
+    def weakened_by(self, job: Job, *, has_own_source: bool) -> str:
+        """Say how a job gives away more than this protection allows; '' if it does not."""
+        now = Protection.of(job, has_own_source=has_own_source)
+        reasons = [self._less_privacy(now), self._fewer_masks(now)]
+        if self.masks_totals and has_plain_totals(job):
+            reasons.append("no longer masks your totals")
+        if new_recipients := job.study.recipients_beyond(self.recipients):
+            reasons.append(f"would give what you send to {new_recipients} too")
+        reasons.append(self._other_data(now))
+        text = ", and ".join(filter(None, reasons))
+        return text and f"the job {job.name} {text}"
+
+    def _less_privacy(self, now: Protection) -> str:
+        if self.budget is None:
+            return ""
+        if now.budget is None:
+            return "drops differential privacy"
+        for name, before, after in zip("εδ", self.budget, now.budget, strict=True):
+            if after > before:
+                return f"raises {name} from {before:g} to {after:g}"
+        return ""
+
+    def _fewer_masks(self, now: Protection) -> str:
+        before = self.smallest_group
+        if before and not now.smallest_group:
+            return "drops secure aggregation: others would see your model"
+        if now.smallest_group < before:
+            return f"lowers the smallest group from {before} to {now.smallest_group} members"
+        return ""
+
+    def _other_data(self, now: Protection) -> str:
+        if self.uses is None:
+            return ""
+        used_before = set(self.uses)
+        new = [use for use in now.uses or () if use not in used_before]
+        if len(new) > MAX_NAMED:
+            new[MAX_NAMED:] = [f"{len(new) - MAX_NAMED} more"]
+        return f"would also use {', '.join(new)}" if new else ""
+
+
+def smallest_group(job: Job) -> int:
+    """Return the minimum number of members in a secure sum; 0 without secure aggregation."""
+    return job.peers_needed if job.privacy.secure_aggregation else 0
+
+
+def _records_used(job: Job, *, has_own_source: bool) -> list[str]:
+    if job.trains_script:  # the owner's script says what it reads
+        return []
+    data = job.data
+    uses = [] if has_own_source else [f"the data {data.source}"]
+    if data.options:
+        uses.append(f"other data.options ({digest_of(toml_value(data.options))[:8]})")
+    if data.attached:  # the job has only the hash of its columns
+        uses.append(f"another list of columns ({data.attached[:8]})")
+    elif not data.columns:
+        uses.append("all columns")
+    for name, column in data.columns.items():
+        if column.get("kind") != "left out":
+            uses.append(f"the column {name!r}")
+    return uses
+
+
+def _totals_used(job: Job) -> list[str]:
+    if not has_totals(job):
+        return []
+    uses = [f"totals with {site}" for site in job.study.expected]
+    if job.study.evaluation != "none":
+        uses.append(f"an evaluation ({job.study.evaluation})")
+    defaults = as_table(Job().statistics)
+    for key, value in as_table(job.statistics).items():
+        if key not in NO_TOTALS and value != defaults.get(key):
+            uses.append(f"statistics.{key} = {toml_value(value)}")
+    return uses
