@@ -141,13 +141,14 @@ def data_dir_of(arguments: argparse.Namespace) -> Path:
     return load_config(arguments.config, flags=flags, environ=os.environ).data_dir
 
 
-def job_of(path: Path, bases_dir: Path | None = None) -> Job:
-    """Read a job file. Raises SchemaError, also if the file cannot be read."""
-    from learner.job.reading import job_from_table, read_table
+def job_of(path: Path, bases_dir: Path | None = None, *, has_script: bool = False) -> Job:
+    """Read a job file. If the command names a script (`has_script`), the file need not name a
+    model. Raises SchemaError, also if the file cannot be read."""
+    from learner.job.reading import for_script, job_from_table, read_table
     from learner.schema import Problem, SchemaError
 
     try:
-        table = read_table(path)
+        table = for_script(read_table(path)) if has_script else read_table(path)
         if not table:
             warn_of_empty_job(path)
         return job_from_table(table, source=str(path), bases_dir=bases_dir)

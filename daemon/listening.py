@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
 from daemon.config.settings import DEFAULT_PORT, LAUNCHER_LOCK, Config
@@ -58,6 +58,14 @@ def listen_address(config: Config, store: Store) -> str:
     candidates = [last_port] if config.overlay.listen else [last_port, DEFAULT_PORT]
     free_ports = (port for port in candidates if port and is_free(host, port))
     return joined_address(host, next(free_ports, 0))
+
+
+def profile_name(config: Config, addresses: Iterable[str]) -> str:
+    """Return the profile of failure detection for a peer that listens on or knows `addresses`."""
+    if config.overlay.profile != "auto":
+        return config.overlay.profile
+    hosts = [split_address(address)[0] for address in addresses]
+    return "lan" if all(map(is_loopback, hosts)) else "wan"
 
 
 async def open_at_free_port(choose: Callable[[], str], open_at: Callable[[str], Awaitable[T]]) -> T:

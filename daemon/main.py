@@ -31,13 +31,19 @@ from daemon.control.auditing import note, note_policy
 from daemon.deputies import take_appointment
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
-from daemon.identity.joining import CannotJoin, join_network
+from daemon.identity.joining import CannotJoin, join_network, seeds
 from daemon.identity.renewal import keep_certificate
 from daemon.installation import guard_imports
 from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.processes.learner_process import Learner, open_learner
 from daemon.job.processes.process_log import bound_log
-from daemon.listening import explain_listen_error, is_undecided, listen_address, open_at_free_port
+from daemon.listening import (
+    explain_listen_error,
+    is_undecided,
+    listen_address,
+    open_at_free_port,
+    profile_name,
+)
 from daemon.node import Node
 from daemon.participation import enter_network, keep_members, leave_network
 from daemon.service_manager import keep_notifying, notify
@@ -238,6 +244,11 @@ async def _open_overlay(
         )
 
     def open_at(address: str) -> AbstractAsyncContextManager[Node]:
+        members = keeper.remembered(signer)
+        known = [address, *config.overlay.advertise, *seeds(config.overlay.join, store)]
+        known += [address for member in members for address in member.entry.own_addresses]
+        profile = profile_name(config, known)
+        log.info("failure detection has the profile %s", profile)
         return open_overlay(
             _own_entry(config, store, credentials, network_id),
             make_node,
@@ -245,9 +256,9 @@ async def _open_overlay(
             listen=address,
             advertise=config.overlay.advertise,
             network=transport,
-            profile=PROFILES[config.overlay.profile],
+            profile=PROFILES[profile],
             rng=random.Random(),
-            remembered=keeper.remembered(signer),
+            remembered=members,
             former=keeper.former(),
             # Only the founder can sign again the revocations that are stored in an old format.
             revoked=keeper.revoked(credentials.sign_again if credentials.is_founder else None),

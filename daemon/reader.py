@@ -75,7 +75,7 @@ from overlay.identity.keys import KeyUnusable
 from overlay.machine.machine import OverlayMachine
 from overlay.membership.signatures import NoSigner
 from overlay.runtime import Overlay
-from overlay.timing import PROFILES
+from overlay.timing import Profile
 from overlay.transport.resources import Resources
 from overlay.transport.websocket import open_unwrapping_nursery
 from overlay.wire.entries import MemberEntry
@@ -285,7 +285,7 @@ def _idle_node(
     keeper = MemberKeeper(store)
     network = NoNetwork()
     now = trio.current_time()
-    profile = PROFILES[config.overlay.profile]
+    profile = Profile()  # its timeouts never run
     network_id = credentials.network or store.get("network")
     machine = OverlayMachine(
         me, network_id=network_id, profile=profile, rng=random.Random(), now=now, signer=signer

@@ -96,6 +96,7 @@ degree = 4
 SCRIPT_JOB = """
 name = "weeks"
 model.name = "script"
+training.min_peers = 1
 training.rounds = {rounds}
 training.evaluate_every = 1
 """

@@ -51,7 +51,7 @@ from gossipd.system.output import write_or_drop
 from learner.job.byzantine.attacks import parse_attack, why_cannot_act
 from learner.job.defaults import as_submitted
 from learner.job.edges import peer_names
-from learner.job.reading import job_from_table, read_table
+from learner.job.reading import for_script, job_from_table, read_table
 from learner.job.settings import Job
 from learner.schema import Problem, SchemaError
 
@@ -182,10 +182,10 @@ def script_job(peers: int, file: Path | None = None) -> Job:
     the parts. Without a file, the script decides the algorithm and the length, as with `gossipd
     run`. Raises SchemaError."""
     if file is not None:
-        if not job_of(file).trains_script:  # this also reports the file's mistakes
+        if not job_of(file, has_script=True).trains_script:  # also reports the file's mistakes
             hint = 'write model.name = "script"'
             raise SchemaError([Problem(str(file), "model.name", "is a built-in model", hint)])
-        written = read_table(file)
+        written = for_script(read_table(file))
         written.setdefault("partition", {}).setdefault("parts", peers)
         return job_from_table(written, source=str(file))
     table = {

@@ -113,13 +113,17 @@ def _back_up(arguments: argparse.Namespace, data_dir: Path) -> str:
 
 
 def _restore(arguments: argparse.Namespace, data_dir: Path) -> str:
+    from daemon.config.remembered import forget_machine
     from daemon.storage.backup import restore
 
     with elapsed("unpacking"):
         restored = restore(arguments.file, data_dir)
     if restored.is_relay:
         return RESTORED_RELAY.format(data_dir, quote(str(data_dir)))
-    return RESTORED.format(data_dir, quote(str(data_dir)), _listed(restored.distrusted))
+    distrusted = dict(restored.distrusted)
+    if forgotten := ", ".join(forget_machine(data_dir)):
+        distrusted["flags"] = f"the old machine's are forgotten ({forgotten}); give them again"
+    return RESTORED.format(data_dir, quote(str(data_dir)), _listed(distrusted))
 
 
 def _listed(distrusted: dict[str, str]) -> str:

@@ -46,7 +46,7 @@ def _run(arguments: argparse.Namespace) -> int:
         hint = "write: gossipd run SCRIPT.py"
         raise SchemaError([Problem("command line", "SCRIPT", "is missing", hint)])
     # Read the job file before a daemon starts, so that a mistake in it is reported at once.
-    job = job_of(arguments.job) if arguments.job is not None else None
+    job = job_of(arguments.job, has_script=True) if arguments.job is not None else None
     name, *script_arguments = arguments.script
     # In `gossipd run python train.py`, the first word is a program, even if a folder has the same
     # name. A folder wins only if it has a pyproject.toml, as a Flower app does.

@@ -75,8 +75,7 @@ def add_flags(parser: Any) -> None:
         "--data-dir", help="folder for keys, state and checkpoints; default: $XDG_DATA_HOME/gossipd"
     )
     add("--forget", action="store_true", help="start without what the data directory remembers of"
-        " earlier starts: data, column settings, privacy limits, --outbound-only"
-        " and --config")  # fmt: skip
+        " earlier starts: data, column settings, privacy limits and flags")  # fmt: skip
     add("--listen", metavar="HOST:PORT", help="address for other peers; port 0: any free port")
     add(
         "--outbound-only",
@@ -87,14 +86,16 @@ def add_flags(parser: Any) -> None:
         "--advertise",
         action="append",
         metavar="ADDRESS",
-        help="address at which others reach this peer, if it differs from --listen",
+        help="address at which others reach this peer, if it differs from --listen; default: as at"
+        " the last start; '' for none",
     )
     add("--join", action="append", metavar="TICKET",
         help="join a network: a ticket from gossipctl invite, or wss://host:port of a member;"
         " repeatable")  # fmt: skip
     add("--insecure", action="store_true", default=None,
         help="no encryption, for tests between daemons on this machine")  # fmt: skip
-    add("--profile", choices=("lan", "local", "wan"), help="time limits of failure detection")
+    add("--profile", choices=("auto", "lan", "local", "wan"), help="time limits of failure"
+        " detection; auto is wan with other machines")  # fmt: skip
     add(
         "--control-tcp",
         metavar="HOST:PORT",
@@ -106,7 +107,8 @@ def add_flags(parser: Any) -> None:
         help="do not train; only help others to find each other",
     )
     add("--train", metavar="COMMAND", help="start your own training script with the daemon, for"
-        " example 'python train.py' (gossipd manual scripts)")  # fmt: skip
+        " example 'python train.py' (gossipd manual scripts); default: as at the last"
+        " start; '' for none")  # fmt: skip
     add("--threads", type=int, help="number of PyTorch threads")
     add(
         "--device", help="auto, cpu, cuda, cuda:1, xpu or mps; default: an accelerator if any works"
@@ -193,7 +195,8 @@ def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
         problems += error.problems
     try:
         bases_dir = None if start is None else start.config.bases_dir
-        job = job_of(arguments.job, bases_dir) if arguments.job is not None else None
+        if arguments.job is not None:
+            job = job_of(arguments.job, bases_dir, has_script=bool(arguments.train))
     except SchemaError as error:
         problems += error.problems
     if start is None or problems:
@@ -203,7 +206,7 @@ def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
 
 def recalled(arguments: argparse.Namespace) -> Start:
     """Combine the flags with the remembered settings and the configuration. Raises SchemaError."""
-    from daemon.config.remembered import recall
+    from daemon.config.remembered import SCRIPT_DIR, recall, without_remembered_script
 
     flags: dict[str, Any] = {
         key: getattr(arguments, flag)
@@ -212,7 +215,12 @@ def recalled(arguments: argparse.Namespace) -> Start:
     }
     if arguments.no_learner:
         flags["learner.enabled"] = False
-    return recall(arguments.config, flags=flags, environ=os.environ, forget=arguments.forget)
+    if arguments.advertise:
+        flags["overlay.advertise"] = [address for address in arguments.advertise if address]
+    if arguments.train:
+        flags[SCRIPT_DIR] = os.getcwd()
+    start = recall(arguments.config, flags=flags, environ=os.environ, forget=arguments.forget)
+    return without_remembered_script(start) if getattr(arguments, "launched", False) else start
 
 
 def _reload(arguments: argparse.Namespace, first: Start) -> Config:

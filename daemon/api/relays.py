@@ -14,6 +14,7 @@ from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
 from daemon.identity.relays import NotAdded, add_relay
 from daemon.job.posting.member_versions import EARLIER_RELEASES, PROTOCOLS
+from daemon.listening import profile_name
 from daemon.node import Node
 from gossipd.api.relays import AddedRelay, ListedRelay, RemovedRelay
 from gossipd.messages import Message
@@ -61,7 +62,7 @@ async def add(
             credentials=node.credentials,
             # A peer that simulates an attack may connect only within this machine.
             tcp=Tcp(loopback_only=bool(node.config.lie.attack)),
-            profile=node.config.overlay.profile,
+            profile=profile_name(node.config, code.addresses),
         )
     except NotAdded as error:
         raise refused(Message.of(error)) from None

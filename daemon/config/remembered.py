@@ -1,9 +1,9 @@
 """Stores the settings of a daemon's last start, so that `gossipd start` needs no flags next time.
 
-Two things are remembered: where the configuration file is, and the settings that describe the site
-(its name, data and privacy limits; see `SITE`), wherever they came from. Settings of the machine or
-of a single start, such as addresses, tickets and commands, are not stored. They may be wrong after
-a restore from a backup, and may contain secrets.
+Three things are remembered: where the configuration file is; the settings that describe the site
+(its name, data and privacy limits; see `SITE`), wherever they came from; and the flags that
+describe the machine (`MACHINE`). A restore forgets the latter, because it may be on another
+machine. Tickets and other settings of a single start are not stored.
 
 Rules kept here:
 - a flag, an environment variable or a file that is named at this start overrides what is
@@ -55,6 +55,11 @@ SITE = (
     *(f"data.{key.name}" for key in fields(DataSettings)),
     *(f"privacy.{key.name}" for key in fields(PrivacySettings)),
 )
+SCRIPT = "learner.script"
+SCRIPT_DIR = "learner.script_dir"
+ADDRESSES = ("overlay.listen", "overlay.advertise")
+# These are remembered if they were flags. A file or a variable lasts by itself.
+MACHINE = (*ADDRESSES, "overlay.profile", SCRIPT, SCRIPT_DIR, "learner.threads", "learner.device")
 # The keys of [data] that belong to an upload.
 OF_UPLOAD = ("source", "matchings", *DataSettings().own)
 # Each of these settings is remembered only if its function is true, which means that the value is
@@ -67,6 +72,7 @@ LIMITS: dict[str, Callable[[Any], bool]] = {
     "share.least_records": lambda value: isinstance(value, int) and value > MIN_RECORDS,
 }
 FORGET = "gossipd start --forget"
+OF_TRAIN = "the command of --train"
 UPLOAD_STAYS = "the data that were chosen on the page replace {}; to go back, choose that there"
 
 Settings = dict[str, Any]  # values by dotted keys, such as 'data.source'
@@ -80,7 +86,7 @@ class Memory:
     # The settings that did not come from the configuration file, or that override it.
     given: Settings = field(default_factory=dict)
     file: str = ""  # the path of the configuration file, or '' if there was none
-    in_file: Settings = field(default_factory=dict)  # the file's settings of SITE and LIMITS
+    in_file: Settings = field(default_factory=dict)  # see `_watched_settings`
     folder: str = ""  # the working directory to which the file's paths of data are relative
     replaced: str = ""  # the data source that was given before an upload replaced it, or ''
 
@@ -136,6 +142,7 @@ def recall(
     remembered = {
         key: value for key, value in remembered.items() if key not in changed | given_now.keys()
     }
+    _drop_outdated_flags(remembered, file_settings | remembered | given_now)
     had_upload = upload_with(str(last.given.get(SOURCE)))
     if had_upload:
         _separate_upload_settings(remembered, config_file.table.get("data"), warnings)
@@ -153,8 +160,9 @@ def recall(
     _warn_of_missing_data(config, warnings)
     # A lost file stays in the memory, because it may come back.
     has_file = is_same_file or config_file.path.exists()
+    site_settings = _absolute(_site_settings(given_now), _working_directory())
     memory = Memory(
-        given=remembered | _absolute(_site_settings(given_now), _working_directory()),
+        given=remembered | site_settings | _machine_flags(flags),
         file=str(config_file.path.absolute()) if has_file else "",
         in_file=_watched_settings(file_settings),
         folder=folder if has_file else "",
@@ -207,6 +215,15 @@ def _changed_keys(settings: Settings, before: Settings) -> set[str]:
     return {key for key, value in settings.items() if before.get(key) != value}
 
 
+def _drop_outdated_flags(remembered: Settings, in_effect: Settings) -> None:
+    """Remove the remembered flags that the settings `in_effect` leave without a meaning."""
+    if SCRIPT not in remembered:
+        remembered.pop(SCRIPT_DIR, None)
+    if in_effect.get("overlay.outbound_only") is True:
+        for key in ADDRESSES:
+            remembered.pop(key, None)
+
+
 def _drop_upload_keys(table: dict[str, Any]) -> None:
     for key in OF_UPLOAD:
         table.get("data", {}).pop(key, None)
@@ -243,7 +260,9 @@ def _describe_recalled(remembered: Settings, file: _ConfigFile) -> tuple[str, ..
     if file.is_recalled:
         recalled.append(f"the settings in {file.path}")
     for key, value in remembered.items():
-        if value not in ("", {}, []):
+        if key == SCRIPT and value:  # not the command itself, whose arguments may be secret
+            recalled.append(f"{OF_TRAIN}, in {remembered.get(SCRIPT_DIR)}")
+        elif key != SCRIPT_DIR and value not in ("", {}, []):
             recalled.append(f"{key} = {toml_value(value)}")
     return tuple(recalled)
 
@@ -281,6 +300,16 @@ def _separate_upload_settings(
             data_section.pop(key, None)
 
 
+def without_remembered_script(start: Start) -> Start:
+    """Leave the remembered --train out of a start whose caller runs a script itself. It stays in
+    the memory for later starts."""
+    if not start.memory.given.get(SCRIPT):
+        return start
+    config = replace(start.config, learner=replace(start.config.learner, script=""))
+    recalled = tuple(line for line in start.recalled if not line.startswith(OF_TRAIN))
+    return replace(start, config=config, recalled=recalled)
+
+
 def remember_also(data_dir: Path, settings: Settings) -> None:
     """Remember further settings of SITE, as if they had been flags of the last start. Raises
     OSError.
@@ -297,6 +326,15 @@ def forget_setting(data_dir: Path, key: str) -> None:
     last = _read(data_dir / FILE, [])
     remembered = {name: value for name, value in last.given.items() if name != key}
     _write(data_dir / FILE, replace(last, given=remembered))
+
+
+def forget_machine(data_dir: Path) -> list[str]:
+    """Forget the flags of MACHINE, and return their keys. Raises OSError."""
+    last = _read(data_dir / FILE, [])
+    forgotten = _machine_flags(last.given)
+    if forgotten:
+        _write(data_dir / FILE, replace(last, given=_site_settings(last.given)))
+    return [key for key, value in forgotten.items() if value and key != SCRIPT_DIR]
 
 
 def remember(start: Start) -> None:
@@ -330,9 +368,8 @@ def _read(path: Path, warnings: list[str]) -> Memory:
         )
         return Memory()
     # Ignore any setting in the file that must not be remembered, such as a permission.
-    site_settings = _site_settings(memory.given)
-    in_file = _watched_settings(memory.in_file)
-    return replace(memory, given=site_settings, in_file=in_file)
+    given = _site_settings(memory.given) | _machine_flags(memory.given)
+    return replace(memory, given=given, in_file=_watched_settings(memory.in_file))
 
 
 def _file_is_gone(file: str) -> str:
@@ -364,11 +401,15 @@ def _site_settings(settings: Settings) -> Settings:
     }
 
 
+def _machine_flags(flags: Mapping[str, Any]) -> Settings:
+    return {key: value for key, value in flags.items() if key in MACHINE}
+
+
 def _watched_settings(settings: Settings) -> Settings:
-    """Select the settings of SITE and of LIMITS. Limits that are not strict are included, so
+    """Select the settings of SITE, LIMITS and MACHINE. Limits that are not strict are included, so
     that the next start notices when they change in the file.
     """
-    return {key: value for key, value in settings.items() if key in SITE or key in LIMITS}
+    return {key: value for key, value in settings.items() if key in (*SITE, *LIMITS, *MACHINE)}
 
 
 def _working_directory() -> str:

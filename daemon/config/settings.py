@@ -108,7 +108,10 @@ class OverlaySettings:
         " every round; false: keep the system's choice",
     )
     profile: str = setting(
-        "lan", "time constants of failure detection", choices=("lan", "local", "wan")
+        "auto",
+        "time constants of failure detection; auto is wan if this peer listens for other machines"
+        " or knows one, and otherwise lan",
+        choices=("auto", "lan", "local", "wan"),
     )
 
 
@@ -149,6 +152,9 @@ class LearnerSettings:
         "", "the command of your training script, such as 'python train.py', for jobs that train"
         " scripts; the daemon starts and supervises it (gossipd manual scripts)"
     )  # fmt: skip
+    script_dir: str = setting(
+        "", "the folder in which that command runs; default: the one in which the daemon starts"
+    )
     threads: int = setting(
         0,
         "torch threads, also of a script that the daemon starts; 0 uses all cores that the CPU"

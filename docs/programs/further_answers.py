@@ -155,7 +155,7 @@ def _script(call: Recorder, peer: LocalPeer, folder: Path) -> None:
     config = BertConfig(
         vocab_size=8, hidden_size=4, num_hidden_layers=1, num_attention_heads=1, intermediate_size=4
     )
-    job = {"model": {"name": "script"}, "training": {"rounds": 1, "local_steps": 1}}
+    job = {"model": {"name": "script"}, "training": {"rounds": 1, "local_steps": 1, "min_peers": 1}}
     peer.call("job.submit", job=job)
     script = gossipd.attach(BertModel(config), data_dir=peer.data_dir)
     while not script.finished:

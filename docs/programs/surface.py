@@ -3,7 +3,7 @@
 `docs/reference/surface.txt` has one name a line. `make reference` adds what is new and removes
 nothing, and a test fails if the code no longer offers a line: it was released, and keeps working.
 The default of a setting or an option is part of its line, so that a changed default fails as well.
-Only a line that no release has offered may be deleted, by hand.
+A released line is deleted by hand, and only with an upgrade step in the changelog.
 
 This module reads the names from the code. `answers` reads the keys of the results from a small
 network.

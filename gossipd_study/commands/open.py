@@ -108,10 +108,6 @@ def _command_to_resume(config: Config, arguments: argparse.Namespace) -> str:
     words = [shutil.which("gossipd", path=Path(sys.executable).parent) or "gossipd", "open"]
     if config.node.data_dir:
         words += ["--data-dir", str(config.data_dir)]
-    if arguments.listen:  # a data directory does not remember these two
-        words += ["--listen", arguments.listen]
-    for address in arguments.advertise or ():
-        words += ["--advertise", address]
     if arguments.port:
         words += ["--no-browser", "--port", str(arguments.port)]
     return shell.join(words)

@@ -49,7 +49,7 @@ from learner.job.references import is_code_reference
 from learner.job.sections.experiment import check_experiment
 from learner.job.sections.model import check_intercepts
 from learner.job.sections.study import check_study
-from learner.job.secure_sums import check_secure_sums, with_defaults
+from learner.job.secure_sums import check_secure_sums, is_secure, with_defaults
 from learner.job.settings import FEW_A_ROUND, MODELS, Algorithm, Gossip, Job
 from learner.job.toml_files import parse_toml, read_text, read_toml
 from learner.schema import Problem, SchemaError, as_table, declared, parse
@@ -70,11 +70,16 @@ MAX_WHOLE_JOB_BYTES = 1 << 23
 
 
 def default_script_job() -> Job:
-    """Return the job for a training script that has no job file. The job waits for a second peer,
-    because the first peer alone would finish before others join.
-    """
-    table = {"model": {"name": "script"}, "training": {"min_peers": 2}}
-    return job_from_table(table, source="the default job for scripts")
+    """Return the job for a training script that has no job file."""
+    return job_from_table({"model": {"name": "script"}}, source="the default job for scripts")
+
+
+def for_script(table: dict[str, Any]) -> dict[str, Any]:
+    """Return a job's unchecked table with the model "script", unless it names a model."""
+    model = table.get("model", {})
+    if not isinstance(model, dict) or written_base(table):
+        return table
+    return {**table, "model": {"name": "script", **model}}
 
 
 def job_from_table(
@@ -123,6 +128,7 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     algorithm_keys = None
     if isinstance(model := table.get("model"), dict) and model.get("name") == "script":
         table, algorithm_keys = _with_script_defaults(table)
+        table = table if is_posted else _waiting_for_a_partner(table)
     # A job with columns trains on each owner's own table, and its task follows from the columns.
     if isinstance(data := table.get("data"), dict) and data.get("columns"):
         table = {**table, "data": {"source": OWN, **target_given_by(data["columns"]), **data}}
@@ -155,6 +161,16 @@ def _with_script_defaults(table: dict[str, Any]) -> tuple[dict[str, Any], tuple[
         return table, None
     table["algorithm"] = {**SCRIPT_DEFAULTS["algorithm"], **algorithm}
     return table, None if _is_complete(algorithm) else tuple(algorithm)
+
+
+def _waiting_for_a_partner(table: dict[str, Any]) -> dict[str, Any]:
+    """Let a script's job wait for a second peer unless it names `training.min_peers`, because the
+    first peer alone would finish before others join. Secure aggregation has a default of its own.
+    """
+    training = table.get("training", {})
+    if is_secure(table) or not isinstance(training, dict):
+        return table
+    return {**table, "training": {"min_peers": 2, **training}}
 
 
 def _leaves_plan(table: dict[str, Any]) -> bool:

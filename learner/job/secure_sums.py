@@ -32,12 +32,16 @@ KEY = "privacy.secure_aggregation"
 SUM_PLANS_SINCE = 25  # the protocol version from which a plan lengthens the turns between sums
 
 
+def is_secure(table: dict[str, Any]) -> bool:
+    """Whether a job's parsed TOML, which is not checked yet, asks for secure aggregation."""
+    privacy = table.get("privacy")
+    return isinstance(privacy, dict) and privacy.get("secure_aggregation") is True
+
+
 def with_defaults(table: dict[str, Any]) -> dict[str, Any]:
     """Give a secure job's parsed TOML the complete graph, unless it names a topology."""
-    privacy = table.get("privacy")
     gossip = table.get("gossip", {})
-    is_secure = isinstance(privacy, dict) and privacy.get("secure_aggregation") is True
-    if not is_secure or not isinstance(gossip, dict):
+    if not is_secure(table) or not isinstance(gossip, dict):
         return table
     return {**table, "gossip": {"topology": "complete", **gossip}}
 

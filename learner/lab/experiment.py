@@ -48,6 +48,8 @@ from learner.schema import Problem, SchemaError, as_table, found, parse, section
 
 LANDSCAPES = ("random", "models", "paths")  # the kinds of plots of the loss landscape
 MAX_RUNS = 100_000  # a month, if one takes half a minute
+# All simulated peers are there from the start, so a script's job waits for no partner.
+SCRIPT_JOB = {"model": {"name": "script"}, "training": {"min_peers": 1}}
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +163,7 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
             toml = _with_value(toml, f"job.{key}" if is_job_key else key, value, where)
         script_settings = parse(ScriptSettings, toml["script"], source=where)
         if script_settings.file:
-            toml["job"] = _merged({"model": {"name": "script"}}, toml["job"])
+            toml["job"] = _merged(SCRIPT_JOB, toml["job"])
         # If the grid chooses another base than the job, the job's pin does not apply to it.
         if "model.base" in point and point["model.base"] != written_base(experiment.job):
             toml["job"] = _unpinned(toml["job"])

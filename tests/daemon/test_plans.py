@@ -129,7 +129,7 @@ class Network:
         # An inquiry of the guard would repeat steps.
         training = {"rounds": rounds, "min_peers": len(upload_s), "guard": False}
         training |= sections.pop("training", {})
-        table = {"model": {"name": "script"}, "training": training, **sections}
+        table = {"model": {"name": "script"}, "training": {"min_peers": 1} | training, **sections}
         self.job = job_from_table(table, source="test")
         self.upload_s = upload_s
         self.lines = Lines({}, whole_bytes=4 * VALUES)

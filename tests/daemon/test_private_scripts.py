@@ -45,7 +45,7 @@ def job(privacy=(), **training):
     return job_from_table(
         {
             "model": {"name": "script"},
-            "training": {"rounds": ROUNDS, "local_steps": STEPS, **training},
+            "training": {"rounds": ROUNDS, "local_steps": STEPS, "min_peers": 1, **training},
             "privacy": {"mechanism": "records", "epsilon": 1.0, **dict(privacy)},
         },
         source="test",

@@ -16,7 +16,11 @@ SHORT = {"rounds": 3, "local_steps": 2}
 
 
 def script_job(*, liars=0, fragments=1, **training):
-    table = {"model": {"name": "script"}, "training": SHORT | training, "robust": {"liars": liars}}
+    table = {
+        "model": {"name": "script"},
+        "training": SHORT | {"min_peers": 1} | training,
+        "robust": {"liars": liars},
+    }
     table["gossip"] = {"fragments": fragments}
     return job_from_table(table, source="test")
 

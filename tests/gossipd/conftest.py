@@ -66,7 +66,7 @@ class LearnerThread:
     ):
         table = {"model": {"name": "script"}, "training": {"local_steps": 2, "rounds": 3}}
         table["gossip"] = {"fragments": fragments}
-        table["training"] |= training
+        table["training"] |= {"min_peers": 1} | training
         table |= {"algorithm": algorithm} if algorithm else {}
         table |= {"privacy": {"secure_aggregation": True}} if secure else {}
         if privacy:

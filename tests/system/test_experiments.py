@@ -184,7 +184,7 @@ for _ in range({models}):
 
 def test_a_plain_script_hears_that_its_model_is_old_and_can_begin_anew(pair):
     folder, alice, _, script = pair
-    alice.call("job.submit", job={"model": {"name": "script"}})
+    alice.call("job.submit", job={"model": {"name": "script"}, "training": {"min_peers": 1}})
 
     def output_of(*, models=1, lr=0.1, steps=30, **variables):
         code = PLAIN.format(models=models, lr=lr, steps=steps)
@@ -217,7 +217,7 @@ for name in "ab":
 
 def test_no_script_replaces_a_run_that_is_trained_or_stopped(pair):
     folder, alice, _, script = pair
-    alice.call("job.submit", job={"model": {"name": "script"}})
+    alice.call("job.submit", job={"model": {"name": "script"}, "training": {"min_peers": 1}})
     first = script(alice, code=WAITS_IN_RUN.format(lr=1))
     says(folder, "alice", "attached to a")
     run = alice.call("job.show")["run"]
@@ -299,7 +299,9 @@ def test_a_run_waits_for_a_member_of_the_run_before_for_the_stated_time(pair):
     assert (founder.wait(LIMIT_S), partner.wait(LIMIT_S)) == (0, 0)
     bob.call("job.approve", run=bob.call("job.show")["run"], later=True)
     alice.call(
-        "job.submit", job={"model": {"name": "script"}, "training": {"start_wait_s": 3}}, fresh=True
+        "job.submit",
+        job={"model": {"name": "script"}, "training": {"start_wait_s": 3, "min_peers": 1}},
+        fresh=True,
     )
     assert script(alice).wait(LIMIT_S) == 0
     waits = [

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.filterwarnings("ignore")
 JOB = {
     "algorithm": "dpsgd",
     "model": {"name": "script"},
-    "training": {"rounds": 3, "local_steps": 1},
+    "training": {"rounds": 3, "local_steps": 1, "min_peers": 1},
 }
 WORDS = torch.tensor([[1, 5, 3]])
 

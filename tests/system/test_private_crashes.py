@@ -67,6 +67,7 @@ SCRIPT_JOB = """
 [model]
 name = "script"
 [training]
+min_peers = 1
 rounds = 4
 local_steps = 5
 checkpoint_every = 1

@@ -16,7 +16,7 @@ LIMIT_S = 90.0
 ROUNDS = 12
 JOB = f"""
 model.name = "script"
-training = {{rounds = {ROUNDS}, local_steps = 2, evaluate_every = 1}}
+training = {{rounds = {ROUNDS}, local_steps = 2, evaluate_every = 1, min_peers = 1}}
 """
 MARKUP = "<img src=x>"
 LINES = "window.Bokeh?.documents?.at(-1)?.roots()[0].renderers[0].data_source.data"

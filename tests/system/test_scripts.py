@@ -23,7 +23,7 @@ LIMIT_S = 60.0
 def job(**training):
     return {
         "model": {"name": "script"},
-        "training": {"local_steps": 2, "rounds": 100_000} | training,
+        "training": {"local_steps": 2, "rounds": 100_000, "min_peers": 1} | training,
     }
 
 
@@ -111,7 +111,7 @@ def test_gossipd_run_ends_with_its_script_and_takes_the_daemon_along(tmp_path):
 
 def test_gossipd_run_trains_a_job_to_its_end_and_stops_its_daemon(tmp_path):
     job_file = tmp_path / "job.toml"
-    job_file.write_text('[model]\nname = "script"\n[training]\nrounds = 3\n')
+    job_file.write_text('[model]\nname = "script"\n[training]\nrounds = 3\nmin_peers = 1\n')
     folder = tmp_path / "Größe und Maße"
     command = [sys.executable, "-P", "-m", "cli.gossipd", "run", "--job", str(job_file)]
     environment = {**os.environ, "GOSSIPD_DATA_DIR": str(folder)}

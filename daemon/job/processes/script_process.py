@@ -220,6 +220,7 @@ class ScriptProcess:
                 stdout=output,
                 stderr=output,
                 env={**os.environ, **self._environment()},
+                cwd=config.learner.script_dir or None,
             )
             process = await trio.lowlevel.open_process(command, **options)
         try:

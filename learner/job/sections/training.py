@@ -85,9 +85,9 @@ class Training:
     )
     min_peers: int = setting(
         1,
-        "training pauses with fewer peers, this one included; at least robust.liars + 2. With"
-        " secure aggregation it is the smallest group: at least 3, and by default a majority of the"
-        " members when the job is submitted",
+        "training pauses with fewer peers, this one included; at least robust.liars + 2, and by"
+        " default 2 for scripts. With secure aggregation it is the smallest group: at least 3, and"
+        " by default a majority of the members when the job is submitted",
         minimum=1,
         maximum=10_000,
         continues=True,

@@ -6,7 +6,13 @@ import shutil
 
 import pytest
 
-from daemon.config.remembered import FILE, recall, remember
+from daemon.config.remembered import (
+    FILE,
+    forget_machine,
+    recall,
+    remember,
+    without_remembered_script,
+)
 from daemon.storage.backup import back_up, restore
 from daemon.storage.store import Store
 from learner.schema import SchemaError, toml_value
@@ -145,8 +151,9 @@ def test_a_remembered_file_does_not_lead_to_another_data_directory(site, start, 
 
 
 def test_secrets_and_flags_of_one_start_are_not_stored(site, start):
-    once = {"overlay_join": ["ws://127.0.0.1:1"], "learner_script": "train --token secret"}
-    start("own.toml", lie_attack="SignFlipping", **once)
+    variables = {"GOSSIPD_LEARNER_SCRIPT": "train --token secret"}
+    once = {"overlay_join": ["ws://127.0.0.1:1"], "lie_attack": "SignFlipping"}
+    start("own.toml", environ=variables, **once)
     text = (site / "d" / FILE).read_text()
     assert json.loads(text)["version"] == 1
     assert not [word for word in ("secret", "127.0.0.1", "SignFlipping") if word in text]
@@ -183,3 +190,56 @@ def test_a_wrong_remembered_value_says_how_to_forget_it(site, start):
     with pytest.raises(SchemaError, match="--forget"):
         start()
     assert start(forget=True).config.data.part == ""
+
+
+MACHINE_FLAGS = {
+    "overlay_listen": "10.8.0.2:7400",
+    "overlay_advertise": ["wss://ward.example.org:7400"],
+    "overlay_profile": "local",
+    "learner_script": "python train.py --token abc",
+    "learner_script_dir": "/projects/ward",
+    "learner_device": "cuda:1",
+}
+
+
+def test_the_flags_of_the_machine_are_remembered_until_others_are_given(start):
+    first = start(**MACHINE_FLAGS)
+    again = start()
+    assert (again.config.overlay, again.config.learner) == (
+        first.config.overlay,
+        first.config.learner,
+    )
+    assert "the command of --train, in /projects/ward" in again.recalled
+    assert "abc" not in str(again.recalled)
+    start(learner_script="", overlay_advertise=[])
+    config = start().config
+    assert (config.learner.script, config.learner.script_dir) == ("", "")
+    assert (config.overlay.advertise, config.overlay.profile) == ((), "local")
+
+
+def test_a_flag_outlasts_the_files_value_until_that_is_edited(start, site):
+    file = site / "own.toml"
+    start(file, learner_threads=5)
+    assert [start().config.learner.threads for _ in range(2)] == [5, 5]
+    file.write_text(OWN.replace("threads = 3", "threads = 4"))
+    assert start().config.learner.threads == 4
+
+
+def test_a_peer_that_stops_listening_forgets_its_addresses(start):
+    start(**MACHINE_FLAGS)
+    overlay = start(overlay_outbound_only=True).config.overlay
+    assert (overlay.listen, overlay.advertise) == ("", ())
+
+
+def test_a_start_for_gossipd_run_leaves_the_script_to_that_command(start):
+    start(**MACHINE_FLAGS)
+    launched = without_remembered_script(start())
+    remember(launched)
+    assert (launched.config.learner.script, "--train" in str(launched.recalled)) == ("", False)
+    assert start().config.learner.script == MACHINE_FLAGS["learner_script"]
+
+
+def test_another_machine_keeps_only_the_settings_of_the_site(start, site):
+    start(node_name="north", **MACHINE_FLAGS)
+    assert "overlay.advertise" in forget_machine(site / "d")
+    assert start().recalled == ('node.name = "north"',)

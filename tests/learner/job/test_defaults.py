@@ -6,7 +6,7 @@ import pytest
 
 from gossipd.script.transport.handshake import Hello
 from learner.job.defaults import ScriptTraits, choose, continues, is_fallback, open_keys
-from learner.job.reading import job_from_json, job_from_table
+from learner.job.reading import for_script, job_from_json, job_from_table
 from learner.job.sizes import counted
 from learner.schema import as_table
 from learner.script.greeting import privacy_warnings
@@ -147,3 +147,17 @@ def test_a_script_is_told_if_its_partners_learn_its_samples(weighting, samples, 
     job = script_job(algorithm={"name": "scaffold", "weighting": weighting})
     warnings = privacy_warnings(job, Hello(parameters=[], samples=samples))
     assert ["learn this number: samples=450" in line for line in warnings] == [True] * lines
+
+
+@pytest.mark.parametrize(
+    ("written", "min_peers"),
+    [
+        ({}, 2),
+        ({"training": {"rounds": 5}}, 2),
+        ({"training": {"min_peers": 1}}, 1),
+        ({"privacy": {"secure_aggregation": True}}, 1),  # a majority, once it is submitted
+    ],
+)
+def test_a_scripts_file_changes_only_the_number_of_peers_that_it_names(written, min_peers):
+    job = job_from_table(for_script(written), source="job.toml")
+    assert (job.trains_script, job.training.min_peers) == (True, min_peers)

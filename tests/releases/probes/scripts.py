@@ -104,7 +104,12 @@ def through_files(name, ask):
 def observed(name, folder, file, arguments=(), job=()):
     os.environ["GOSSIPD_DATA_DIR"] = str(folder)
     table = {"model": {"name": "script"}, **dict(job)}
-    table["training"] = {"rounds": ROUNDS, "local_steps": 2, **table.get("training", {})}
+    table["training"] = {
+        "rounds": ROUNDS,
+        "local_steps": 2,
+        "min_peers": 1,
+        **table.get("training", {}),
+    }
     try:
         job = job_from_table(table, source=name)
     except SchemaError as error:

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.gate
 
 
 def job_of(rounds):
-    table = {"model": {"name": "script"}, "training": {"rounds": rounds}}
+    table = {"model": {"name": "script"}, "training": {"rounds": rounds, "min_peers": 1}}
     return job_from_table(table, source="test")
 
 
