@@ -21,6 +21,7 @@ pytestmark = pytest.mark.gate
 
 WITH_SCAFFOLD = [release.commit for release in RELEASES if release.protocol >= 21]
 WITH_GUIDE = [release.commit for release in RELEASES if release.protocol >= 22]
+STORED_REVISIONS = {"4993cb2be": "4"}  # earlier releases stored none
 ROUNDS = 30
 STOPS_IN = 6
 # The owners' losses are w²/2 and 4(w − 1)²/2. Their sum is lowest at 0.8; plain averaging after
@@ -95,7 +96,10 @@ def test_a_stopped_experiment_goes_on_after_an_upgrade_and_after_a_downgrade(net
     check_continued([network.script(ann, TODAY, "ann"), network.script(bob, commit)], stopped)
     assert algorithm_at(bob) == ("scaffold", "samples")
     revisions = {run["name"]: run["algorithm_revision"] for run in bob.call("job.runs")["runs"]}
-    assert revisions == {"first": "unknown", "second": f"unknown, then {REVISIONS['scaffold']}"}
+    earlier = STORED_REVISIONS.get(commit, "unknown")
+    current = str(REVISIONS["scaffold"])
+    both = current if earlier == current else f"{earlier}, then {current}"
+    assert revisions == {"first": earlier, "second": both}
     stop(ann.process, bob.process)
 
     # Both go back, and one is upgraded again.

@@ -302,8 +302,8 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
     _drop_superfluous_rows(table, contents)
     if preparation >= CHECKED:
         for name, cells in table.columns.items():
-            if question := two_scales(cells):
-                unclear.setdefault(name, question)
+            if about_scales := two_scales(cells):
+                unclear.setdefault(name, about_scales)
     table.notes += second_headers.among_records(table.named_columns(), table.places)
     return table
 
