@@ -99,7 +99,7 @@ def test_files_written_by_init_start_a_daemon_with_the_defaults(run, tmp_path, s
     files = ["--config", tmp_path / "gossipd.toml", "--job", tmp_path / "job.toml"]
     assert run("start", *files)[0] == 0
     config, job = started[0]
-    assert config.overlay.profile == "lan"
+    assert config.overlay.profile == "auto"
     assert job.name == "digits"
 
 

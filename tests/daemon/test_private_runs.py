@@ -190,7 +190,8 @@ async def test_a_private_script_gets_the_noise_and_its_steps_are_counted(
 ):
     job = job_from_table(
         {
-            "model": {"name": "script"}, "training": {"rounds": 4, "local_steps": 3},
+            "model": {"name": "script"},
+            "training": {"rounds": 4, "local_steps": 3, "min_peers": 1},
             "privacy": {"mechanism": "records", "epsilon": 2.0},
         }, source="test",
     )  # fmt: skip
@@ -212,7 +213,7 @@ async def test_a_private_script_gets_the_noise_and_its_steps_are_counted(
 
 PRIVATE_SCRIPT_JOB = {
     "model": {"name": "script"},
-    "training": {"rounds": 2, "local_steps": 3},
+    "training": {"rounds": 2, "local_steps": 3, "min_peers": 1},
     "privacy": {"mechanism": "records"},
 }
 

@@ -56,7 +56,7 @@ def test_precedence_is_flag_variable_file_default(load):
     assert config.learner.threads == 3
     assert config.learner.nice == 1
     assert config.node.log_level == "debug"
-    assert config.overlay.profile == "lan"
+    assert config.overlay.profile == "auto"
 
 
 @pytest.mark.parametrize(
