@@ -35,6 +35,11 @@ from gossipd.messages import Message
 from gossipd_study.totals.journal import Journal, remove_journals
 from gossipd_study.totals.other_groups import LAST_GROUP, is_added, note_version, sites_that_differ
 from gossipd_study.totals.record_states import RecordStates
+from gossipd_study.unapproved_versions import (
+    changes_since_versions,
+    forget_earlier_versions,
+    remember_version,
+)
 from learner.job.reading import job_from_json
 from learner.metadata.totals import asked_threshold, has_totals
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -94,14 +99,24 @@ class StudyExtension(Extension):
         return study is not None and bool(study.answer)
 
     def begin_run(self) -> AllowedMessages:
-        if self._board.posted is not None:
-            note_version(self._local, self._board.posted)
+        if (posted := self._board.posted) is not None:
+            note_version(self._local, posted)
+            self._remember_version()
         study = self.current()
         if study is None:
             return AllowedMessages()
         if study.follows_earlier_totals:
             study.records.after_earlier_totals()
         return study.ways
+
+    def _remember_version(self) -> None:
+        posted = self._board.posted
+        if posted is None or not posted.job.study.sites:
+            return
+        if posted.run == self._board.approval.run:
+            forget_earlier_versions(self._local, posted.text)
+        else:
+            remember_version(self._local, posted.text)
 
     def on_set_back(self) -> None:
         if self._study is not None:
@@ -209,7 +224,8 @@ class StudyExtension(Extension):
         )
 
     def _amendments(self, posted: PostedJob) -> list[str]:
-        """Say how a study differs from the one that the owner approved last.
+        """Say how a study differs from the one that the owner approved last, or without an approval
+        from those that the owner may have read.
 
         The leader, or an owner who is not asked about jobs, may be asked only about the records.
         They read how it differs from the study of their last totals."""
@@ -218,7 +234,11 @@ class StudyExtension(Extension):
         from gossipd_study.changes import changes_in_words
 
         approved = self._board.approval.job
-        if approved and (changes := changes_in_words(approved, posted.job)):
+        if approved is None and self._board.unapproved:
+            changes = changes_since_versions(self._local, posted.job)
+        else:
+            changes = changes_in_words(approved, posted.job) if approved else []
+        if changes:
             return changes
         last_job = self._local.store.get(LAST_APPROVED_JOB)
         if last_job and self._board.waits_only_for_records:
@@ -250,6 +270,7 @@ class StudyExtension(Extension):
             await study.records.wait_for_preview()
 
     def approve_change(self, digest: str | None) -> None:
+        self._remember_version()
         study = self.current()
         if study is not None:
             study.records.approve(digest)

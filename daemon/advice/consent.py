@@ -109,6 +109,8 @@ def what_was_read(answer: ShownJob) -> ApprovalParams:
     params = shown_members(answer) | shown_data(answer)
     if code := answer.get("code"):
         params["code"] = code["hash"]
+    if shown := answer.get("fingerprint"):
+        params["shown"] = shown
     return params
 
 

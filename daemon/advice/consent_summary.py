@@ -69,7 +69,7 @@ def warnings(answer: ShownJob) -> list[str]:
     """Return the warnings that the owner must read before all else."""
     job = answer["job"]
     change = answer.get("data_change")
-    sentences = [change["text"] if change else None]
+    sentences = [change["text"] if change else None, answer.get("abandoned")]
     # `withdrawal` is "declined", "withdrawn" or ''. `outside` means that the job is a closed study
     # without this site.
     if kind := answer.get("withdrawal"):

@@ -1,8 +1,8 @@
 """Chooses the headline of a job's status: how training goes, and what the owner can do about it.
 
-The most important thing comes first: this site's withdrawal, a collapse of the model, a serious
-finding of the doctor, a site that is missing from the finished model, and last the state of the
-job.
+The most important thing comes first: this site's withdrawal or the founder's, a collapse of the
+model, a serious finding of the doctor, a site that is missing from the finished model, and last the
+state of the job.
 
 A headline has a tone ("good", "quiet" or "attention") and a message. Less important news is
 appended to that message's remedies, as one sentence (`as_sentence`).
@@ -30,7 +30,7 @@ from daemon.advice.network_checks import (
 from daemon.advice.partner_headlines import concern, waiting
 from daemon.advice.result_headlines import after_collapse, finished, other_models, study_headline
 from daemon.advice.roster import awaited_sites, disconnected
-from daemon.advice.withdrawals import own_withdrawal, withdrawn_sites
+from daemon.advice.withdrawals import abandoned, own_withdrawal, withdrawn_sites
 from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.state.closed_group import OUTSIDE
@@ -92,6 +92,8 @@ def headline(node: Node, job: LocalJob) -> Headline:
 def _most_important(node: Node, job: LocalJob) -> Headline:
     if withdrawal := own_withdrawal(job):
         return Headline("quiet", withdrawal)
+    if abandonment := abandoned(job):
+        return Headline("attention", abandonment)
     state_headline = _headline_without_collapse(node, job)
     collapse = next(collapsed(job), None)
     if collapse is None:

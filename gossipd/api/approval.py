@@ -98,6 +98,8 @@ class ShownJob(JobStanding):
         " must leave such a version to the owner",
     ]
     restored: Annotated[bool, "whether it waits for an approval after a restore from a backup"]
+    abandoned: Annotated[str, "says that the study's founder has left it before it began, or ''"]
+    fingerprint: Annotated[str, "for `shown` of job.approve; '' for an earlier run"]
     no_regression: Annotated[str, "why the regression that it asks for is not expected, or ''"]
     data_change: Annotated[DataChange | None, "null unless totals wait for its approval"]
     lower_threshold: Annotated[LowerThreshold | None, "null unless the job asks for one"]
@@ -146,6 +148,7 @@ class ApprovalParams(TypedDict, total=False):
     """The parameters of job.approve that say what the owner has read."""
 
     run: Annotated[str, "the run's name"]
+    shown: Annotated[str, "the fingerprint of the terms and of this site's data"]
     code: Annotated[str, "the hash of the job's code"]
     members: Annotated[list[str], "the ids of the members that were shown"]
     data_digest: Annotated[str, "of the change of the data that was shown, or ''"]

@@ -104,6 +104,7 @@ class StepStatus(StatusHeadline):
     site: Annotated[str, "this site's name, or ''"]
     sites: Annotated[list[PageSite], "none without a roster"]
     withdrawal: Annotated[PageWithdrawal | None, "null unless the owner has said no"]
+    is_abandoned: Annotated[bool, "whether the study waits for its founder, who has said no"]
     waits_for: Annotated[list[str], "the sites for which the study waits"]
     round: Annotated[int, "the rounds that this peer has completed"]
     rounds: Annotated[int, "the rounds of the whole run; 0 without a model"]

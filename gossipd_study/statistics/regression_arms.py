@@ -24,8 +24,8 @@ from learner.job.analysis import Analysis
 MORE_RECORDS = Remedy(
     "Add records or sites, adjust for no column with a few missing values, or ask for a lower"
     " statistics.least_records.",
-    page="Add records or sites, adjust for no column with a few missing values, or ask for “Finer"
-    " figures” in the plan.",
+    page="Add records or sites, adjust for no column with a few missing values, or ask for a lower"
+    " threshold under “Small numbers” in the plan.",
 )
 
 

@@ -19,7 +19,8 @@ from daemon.advice import secure_sums
 from daemon.advice.budgets import of_new_run, unlimited
 from daemon.advice.consent import on_threshold
 from daemon.advice.finding import as_sentences
-from daemon.advice.withdrawals import STILL_OUT
+from daemon.advice.withdrawals import STILL_OUT, abandoned
+from daemon.api.job.shown_terms import terms_fingerprint
 from daemon.config.settings import Config
 from daemon.control.auditing import note_run
 from daemon.control.declaring import Audit, method
@@ -39,7 +40,8 @@ from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob, WrittenLength
 from gossipd.api.jobs import JobOrder, SubmittedJob
-from gossipd.api.parameters import JobTable, JobToml, RunName
+from gossipd.api.parameters import JobTable, JobToml, RunName, ShownFingerprint
+from gossipd.fingerprints import changed_meanwhile, differs
 from gossipd.messages import Message, Remedy
 from gossipd.script.runs.credentials import without_credentials
 from learner.job.analysis import why_too_many_terms
@@ -106,7 +108,8 @@ async def show(
     template = job.templates.current() if posted.job.trains_script else None
     # `own_run` is the run that this peer's owner has submitted last.
     own_template = template if posted.run == board.own_run else None
-    return {  # `ShownJob` explains each key
+    abandonment = abandoned(job)
+    answer: ShownJob = {  # `ShownJob` explains each key
         **posted.brief(),
         "job_id": job.id,
         "approved_run": board.approval.run,
@@ -122,6 +125,7 @@ async def show(
         "author_name": leader and job.local.name_of(leader),
         "changes": None if changes is None else list(changes.values()),
         "withdrawal": board.withdrawal,
+        "abandoned": str(abandonment) if abandonment else "",
         "changed_keys": list(changes or ()),
         "amendments": list(study.amendments),
         "other_group": list(study.other_group),
@@ -138,7 +142,10 @@ async def show(
         "template": None if own_template is None else as_shown(own_template),
         "written_length": None if template is None else _written_length(job, template),
         "job": as_table(posted.job),
+        "fingerprint": "",
     }
+    answer["fingerprint"] = terms_fingerprint(answer, job.config.data)
+    return answer
 
 
 def _written_length(job: LocalJob, template: Job) -> WrittenLength:
@@ -199,6 +206,8 @@ def unposted(settings: Job, config: Config) -> ShownJob:
         "author_name": None,
         "changes": None,
         "withdrawal": "",
+        "abandoned": "",
+        "fingerprint": "",
         "changed_keys": [],
         "amendments": [],
         "other_group": [],
@@ -269,11 +278,13 @@ async def approve(
     least_records: Annotated[
         int, "approve the `lower_threshold` that is `asked`; 0 keeps this site's own"
     ] = 0,
+    shown: ShownFingerprint = "",
 ) -> Approval:
     """Let another member's job train on this peer's data.
 
     Approve again to change the `members`."""
     job = _job_with_run(node, run) or job
+    current = await show(node, job) if shown else None
     # An approval is only for the run that the owner has read.
     if (posted := job.posted) is None or posted.run != run:
         message = Message(
@@ -283,6 +294,8 @@ async def approve(
             " read it again.",
         )
         raise job_invalid(message)
+    if current and current["job"] is not None and differs(shown, current["fingerprint"]):
+        raise job_invalid(changed_meanwhile("your data or the terms", "gossipctl job approve"))
     await node.application.check_approval(job, least_records)  # the study may refuse it
     # None leaves the approval open, so that all members at the next sum count.
     approved_members = None if unseen else _members_to_approve(job, members)

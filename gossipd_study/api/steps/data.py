@@ -47,6 +47,7 @@ from gossipd_study.page.steps import doubts
 from gossipd_study.page.steps.state import Chosen, Form, Invited, State, View
 from gossipd_study.page.steps.uploads import leaves_upload, page_text, without_paths
 from gossipd_study.questions import ShowData, Shown
+from gossipd_study.unapproved_versions import remember_version
 from learner.job.data_sources import TABLES, parquet_files, path_of, upload_with
 from learner.job.own_words import all_words
 from learner.job.proposal import (
@@ -343,6 +344,8 @@ async def use(node: Node, /, shown: ShownFingerprint = "") -> StepState:
         before = node.config
         data = settings_of(node, chosen, study.name)
         if invited is not None and node.catalogue.may_change_network():
+            job = meant_job(node)
+            remember_version(job.local, (await job.attachments.detached(study)).to_json())
             node.config = replace(before, data=data)
             try:
                 await join_as_invited_site(node, invited.ticket)

@@ -15,6 +15,7 @@ from daemon.advice.finding import Headline
 from daemon.advice.headline import headline
 from daemon.advice.job_checks import data_cautions
 from daemon.advice.network_checks import lost_relays
+from daemon.advice.withdrawals import abandoned
 from daemon.api.job.copies import find_copies
 from daemon.api.job.posting import show
 from daemon.api.job.repeating import excluded_sites, may_post_again, sites_fingerprint
@@ -113,6 +114,7 @@ async def status(node: Node, job: LocalJob, /) -> StepStatus:
     has_data = job.config.learner.enabled or not job.id
     is_cut_off = bool(lost_relays(node) or roster.disconnected(job))
     is_under_way = step in ("approve", "wait", "train")
+    is_abandoned = abandoned(job) is not None
     top = _headline(node, job, step)
     message = top.message.for_page()
     return {
@@ -136,11 +138,12 @@ async def status(node: Node, job: LocalJob, /) -> StepStatus:
         "data": Path(path_of(job.config.data.source)).name if has_data else "",
         "answer": {**beside_answer(job), "alert": _alert(job, top)} if step == "answer" else None,
         "is_amending": state.is_amending,
+        "is_abandoned": is_abandoned,
         "unmatched": unmatched_columns(steps_of(node).state, job),
         "lost": offers.lost_sites(job) if is_under_way and not is_cut_off else [],
         "dropped": sorted(excluded_sites(job)),
         "may": {
-            "choose_data": takes_data(job) and not is_summing(job),
+            "choose_data": takes_data(job) and not is_summing(job) and not is_abandoned,
             "invite": bool(progress.start.roster and node.registrar and node.credentials.may_enrol),
             "begin_without": [site.name for site in left_out] if may_begin else [],
             "repeat": may_post and (step in ("train", "answer", "withdrawn") or _has_outsider(job)),
@@ -190,6 +193,8 @@ def _step(node: Node, job: LocalJob) -> str:
         return "withdrawn"
     if posted is None:
         return "data" if state.invited else "wait" if job.authors.own_objection() else "start"
+    if abandoned(job):
+        return "wait"
     if job.id and takes_data(job) and not job.config.learner.enabled:
         return "wait" if job.local.is_outside else "data"
     if takes_data(job) and (job.config.data.source or posted.job.data.source) == OWN:
@@ -214,7 +219,7 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
     state = job.local.progress.state
     if step in OWN_STEP_HEADLINES:
         return Headline("quiet", Message(OWN_STEP_HEADLINES[step]))
-    if step == "withdrawn" or job.local.is_outside:
+    if step == "withdrawn" or job.local.is_outside or abandoned(job):
         return headline(node, job)
     if step == "approve":
         return Headline("attention", Message("The study waits for your approval.", _why_again(job)))

@@ -1,4 +1,4 @@
-// The approval: who gets what, then the folded details. It approves the run, code and members that it shows, and
+// The approval: who gets what, then the folded details. It approves the run, data, code and members that it shows, and
 // no later ones.
 
 import { daemon } from "./daemon.js";
@@ -31,7 +31,6 @@ export function approvalForm(approval) {
   const later = h("input", { id: "later", type: "checkbox" });
   const lowers = h("input", { id: "lower-threshold", type: "checkbox" });
   const act = async () => {
-    if ((await daemon.call("job.show")).run !== approval.params.run) throw new Error("The study has changed meanwhile, so nothing was approved. Read the new version first.");
     const threshold = lowers.checked ? { least_records: approval.threshold.asked } : {};
     const { page_warning: warning } = await daemon.call("job.approve", { ...approval.params, ...threshold, later: later.checked });
     if (warning) ask({ title: "You have approved", content: notes([warning], "attention") });

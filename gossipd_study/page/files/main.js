@@ -59,7 +59,7 @@ function show(isEditedElsewhere) {
     fill($("step"), shown.content);
   }
   shown.update?.(node);
-  stages.show(hasRunTable || (node.entry?.joined === false && step === "wait") ? "" : role, step, study.state?.file?.kind === "pictures" || study.status.study?.needs === "pictures");
+  stages.show(hasRunTable || study.status.is_abandoned || (node.entry?.joined === false && step === "wait") ? "" : role, step, study.state?.file?.kind === "pictures" || study.status.study?.needs === "pictures");
   amending.show(study.status.is_amending && !daemon.isReadOnly);
   busy.show(study.status.busy);
   $("step").dataset.step = step;

@@ -18,6 +18,7 @@ const ON_THE_WAY = [...NOT_HERE_YET, "has not approved", "not linked", "not read
 export const GONE = ["has withdrawn", "has declined"];
 const ONCE_MORE = "Come back when all sites have joined: with secure aggregation, you then approve who takes part.";
 const UNMASKED = "With only two sites, totals are not masked: the other site learns your counts and sums.";
+const IF_ENDED = "If the study has ended, you can delete it and gossipd's copy of your data under “All studies”.";
 const BACKGROUND = "You can close this page: gossipd works in the background. Leave the computer that runs gossipd on until all sites have the answer.";
 
 export function sitesStep() {
@@ -25,6 +26,7 @@ export function sitesStep() {
   const [above, title, lead] = [h("p.above"), h("h1", { tabIndex: -1, "aria-live": "polite" }), h("p.lead")];
   const progress = live(".stack", (text, share) => text && card("", progressBar(text, share)));
   const reminder = h("p.note");
+  const background = h("p.quiet");
   const inviting = live(".stack", (isDue) => isDue && invitingCard());
   const sites = live(".stack", drawSites);
   const waysOn = live(".stack", (lost, isMasked) => lost.length > 0 && lostSitesCard(lost, isMasked));
@@ -41,7 +43,8 @@ export function sitesStep() {
     setText(lead, join ? status.study.purpose : status.advice);
     progress.show(...(isTraining ? howFar(status, train, paused) : []));
     const isEarly = status.sites.some((site) => site.expected && NOT_HERE_YET.includes(site.state));
-    setText(reminder, sums && isEarly ? ONCE_MORE : "");
+    setText(reminder, sums && isEarly && !status.is_abandoned ? ONCE_MORE : "");
+    setText(background, status.is_abandoned ? IF_ENDED : BACKGROUND);
     inviting.show(isDue);
     sites.show(listedSites());
     remarks.show((!isTraining && study.state?.form.epsilon && study.state.draft?.notes) || []);
@@ -54,7 +57,7 @@ export function sitesStep() {
     actions.show({ ...offered, join, isMisfit, resume: paused, pause: train.state === "training" && !paused });
   };
   const top = h(".stack.tight", above, title, lead);
-  return { content: [top, progress, inviting, rejoining, sites, waysOn, reminder, remarks, activity.element, actions, h("p.quiet", BACKGROUND)], update };
+  return { content: [top, progress, inviting, rejoining, sites, waysOn, reminder, remarks, activity.element, actions, background], update };
 }
 
 // The text and the share of the progress bar.

@@ -39,7 +39,7 @@ async function askToWithdraw() {
     if (warning) ask({ title: "You have withdrawn", content: notes([warning], "attention") });
   };
   const text = `This ends your approval at once. ${LASTS} The other sites read that you have withdrawn.`;
-  const reminder = study.status.step === "answer" && h("p.note", "This page will no longer show the answer, so download what you need first.");
+  const reminder = study.status.step === "answer" && h("p.note", "The answer and its downloads stay on this page, under “Runs of this study”.");
   ask({ title: "Withdraw from this study?", content: [h("p", text), reminder, content, whatStays(stays)], confirm: "Withdraw", act });
 }
 

@@ -9,7 +9,7 @@ import trio
 from daemon.control.errors import RpcError
 from gossipd.client import ControlError, Target
 from gossipd_study.home import deletion
-from tests.study.api.page_sites import SETTLE_S, open_study_fixture  # noqa: F401
+from tests.study.api.page_sites import SETTLE_S, open_study_fixture, ward  # noqa: F401
 
 
 async def fingerprint(site, method):
@@ -61,6 +61,41 @@ async def test_a_site_approves_only_the_version_that_was_shown(open_study):
         ):
             await south.call("job.approve", **terms["params"])
         assert south.peer.job.board.unapproved
+
+
+@pytest.mark.parametrize("change", ["file", "matching", "declined", "founder"])
+async def test_a_site_approves_only_the_data_and_terms_that_were_shown(open_study, change):
+    async with open_study() as study:
+        north = await study.found("North", "South")
+        south = await study.join("South")
+        terms = await south.call("steps.approval")
+        if change == "file":  # it has the same name
+            await south.choose(ward("other"))
+            await south.call("steps.use")
+        elif change == "matching":
+            await south.call("steps.rematch")
+            await south.call("steps.match", columns={"weight": {"factor": 0.9}})
+            await south.call("steps.use")
+        else:
+            await (south if change == "declined" else north).call("job.withdraw")
+        await trio.sleep(SETTLE_S)
+        await assert_refused(south, "job.approve", **terms["params"])
+        assert south.peer.job.board.unapproved
+        await south.approve()
+        assert not south.peer.job.board.unapproved
+
+
+async def test_an_approval_outlasts_what_changes_by_itself(open_study):
+    async with open_study() as study:
+        await study.found("North", "South", "West", secure_aggregation=True)
+        south = await study.join("South")
+        terms = await south.call("steps.approval")
+        await (await study.join("West")).approve()
+        await south.crash()
+        await south.start()
+        await trio.sleep(SETTLE_S)
+        await south.call("job.approve", **terms["params"])
+        assert not south.peer.job.board.unapproved
 
 
 async def test_a_repeat_adds_no_site_that_was_not_shown(open_study):
