@@ -14,7 +14,10 @@ MYPY_CACHE_DIR ?= .mypy_cache
 WITH_UV = PATH="$(abspath $(BIN)):$$PATH"
 JAVASCRIPT_TOOLS := .ci/javascript/node_modules/.package-lock.json
 INSTALLER = $(BIN)/python -m pip install --disable-pip-version-check
-INSTALL = $(INSTALLER) $(PIP_ARGS) --quiet --constraint constraints.txt --editable
+# What builds a package is locked too. For that, older releases of pip read the first variable, and newer ones the second.
+LOCKED_BUILD := PIP_CONSTRAINT="$$PIP_CONSTRAINT constraints.txt" PIP_BUILD_CONSTRAINT=constraints.txt \
+	UV_BUILD_CONSTRAINT=constraints.txt
+INSTALL = $(LOCKED_BUILD) $(INSTALLER) $(PIP_ARGS) --quiet --constraint constraints.txt
 
 # The tests start many daemons: none of them should have to compile itself.
 unexport PYTHONDONTWRITEBYTECODE
@@ -29,16 +32,20 @@ STAGES := $(addprefix test-,long slow chaos attacks examples benchmarks older-re
 HALVES := test-half-1 test-half-2
 
 .PHONY: install install-dev install-all wheel demo test test-all $(STAGES) $(HALVES) test-wine times \
-	installer other-types lint types javascript reference site check-python check-mac clean
+	installer lock other-types lint types javascript reference site check-python check-mac clean
 
 # A file with which others install gossipd.
 wheel: check-python
-	$(PYTHON) -m pip wheel $(PIP_ARGS) --quiet --disable-pip-version-check --no-deps --wheel-dir dist .
+	$(LOCKED_BUILD) $(PYTHON) -m pip wheel $(PIP_ARGS) --quiet --disable-pip-version-check --no-deps --wheel-dir dist .
 	@ls dist/gossipd-*.whl
 
 # The same for Windows, with Python in it. It is built on Linux, with micromamba and NSIS.
-installer: wheel $(BIN)/uv
+installer: wheel $(PROGRAM) $(BIN)/uv
 	$(WITH_UV) $(BIN)/python -m deploy.windows.build $(INSTALLER_ARGS)
+
+# Writes constraints.txt. It installs no more than uv, because the old file may contradict pyproject.toml.
+lock: | $(BIN)/uv
+	$(WITH_UV) $(BIN)/python -m deploy.renew_lock $(LOCK_ARGS)
 
 # Only what users need.
 install: $(PROGRAM)
@@ -99,22 +106,24 @@ site: $(TRAINERS)
 	$(BIN)/sphinx-build --fail-on-warning --quiet docs build/site
 
 # An environment that exists keeps its Python: making it again with another one would mix the two.
-$(PROGRAM): pyproject.toml constraints.txt | check-python check-mac
+$(BIN)/pip: | check-python check-mac
+	$(PYTHON) -m venv $(VENV)
+
+$(PROGRAM): pyproject.toml constraints.txt | $(BIN)/pip
 	@echo "installing into $(VENV): a minute or two"
-	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
-	$(INSTALL) .
+	$(INSTALL) --editable .
 	touch $(PROGRAM)
 
 $(INSTALLED): $(PROGRAM)
-	$(INSTALL) ".[dev]"
+	$(INSTALL) --editable ".[dev]"
 	touch $(INSTALLED)
 
 $(TRAINERS): $(INSTALLED)
-	$(INSTALL) ".[dev,trainers,browser,docs]"
+	$(INSTALL) --editable ".[dev,trainers,browser,docs]"
 	touch $(TRAINERS)
 
-$(BIN)/uv: | $(PROGRAM)
-	$(BIN)/python -m pip install $(PIP_ARGS) --quiet --disable-pip-version-check uv
+$(BIN)/uv: | $(BIN)/pip
+	$(INSTALL) uv
 
 $(WINE)/python: pyproject.toml constraints.txt .ci/wine tests/windows/wine_gaps.py | $(BIN)/uv
 	rm -rf $(WINE)

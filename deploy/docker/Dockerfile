@@ -15,6 +15,10 @@ ENV XDG_CACHE_HOME=/data/cache
 # Before the source code, because it changes less often.
 WORKDIR /src
 COPY constraints.txt ./
+COPY deploy/lock.py deploy/
+RUN python deploy/lock.py build core pretrained >locked.txt \
+    && pip install --require-hashes --no-deps --only-binary :all: --requirement locked.txt
+# PyTorch's builds differ by their index, so the lock has their version and no hashes.
 RUN pip install --extra-index-url "$TORCH_INDEX" --constraint constraints.txt torch torchvision
 COPY pyproject.toml setup.py README.md ./
 COPY cli cli
@@ -24,7 +28,7 @@ COPY gossipd gossipd
 COPY gossipd_study gossipd_study
 COPY learner learner
 COPY overlay overlay
-RUN pip install --extra-index-url "$TORCH_INDEX" ".[pretrained]" && rm -rf /src/*
+RUN pip install --no-index --no-build-isolation ".[pretrained]" && rm -rf /src/*
 
 RUN useradd --uid 1000 gossipd && install -d -o gossipd -m 0700 /data
 USER gossipd

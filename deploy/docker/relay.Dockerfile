@@ -7,8 +7,11 @@ FROM python:3.12-slim
 
 ENV PIP_NO_CACHE_DIR=1 PYTHONUNBUFFERED=1 GOSSIPD_DATA_DIR=/data
 
-RUN pip install trio trio-websocket msgpack msgspec ifaddr cryptography argcomplete
 WORKDIR /src
+COPY constraints.txt ./
+COPY deploy/lock.py deploy/
+RUN python deploy/lock.py build relay >locked.txt \
+    && pip install --require-hashes --no-deps --only-binary :all: --requirement locked.txt
 COPY pyproject.toml setup.py README.md ./
 COPY cli cli
 COPY daemon daemon
@@ -17,7 +20,7 @@ COPY gossipd gossipd
 COPY gossipd_study gossipd_study
 COPY learner learner
 COPY overlay overlay
-RUN pip install --no-deps . && rm -rf /src/*
+RUN pip install --no-index --no-build-isolation --no-deps . && rm -rf /src/*
 
 RUN useradd --uid 1000 gossipd && install -d -o gossipd -m 0700 /data
 USER gossipd

@@ -55,7 +55,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="gossipd-installer-") as temporary:
         app = Path(temporary, "app")
         try:
-            lay_out(app, f"{wheel}[{arguments.extras}]")
+            lay_out(app, wheel, arguments.extras)
             pack(app, installer)
         except subprocess.CalledProcessError:
             sys.exit("the installer was not built; see the lines above")
@@ -66,9 +66,10 @@ def main() -> None:
     print("It is unsigned. Before you pass it on, read about its licences: gossipd manual systems")
 
 
-def lay_out(app: Path, requirement: str) -> None:
-    """Fill the folder that the installer unpacks."""
-    subprocess.run([HERE / "runtime.sh", app, requirement, "pip", "distlib"], check=True)
+def lay_out(app: Path, wheel: Path, extras: str) -> None:
+    """Fill the folder that the installer unpacks. `extras` are separated by commas."""
+    groups = f"core,installer,{extras}"
+    subprocess.run([HERE / "runtime.sh", app, groups, f"{wheel}[{extras}]"], check=True)
     shutil.copy(HERE / "lifecycle.py", app)
     shutil.copy(HERE / "sitecustomize.py", app / "Lib")
     with (app / "components.csv").open("w", encoding="utf-8", newline="") as file:

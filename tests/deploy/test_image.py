@@ -9,10 +9,12 @@ import os
 import re
 import shutil
 import sys
+import zipfile
 
 import pytest
 
 from daemon.version import VERSION
+from deploy.lock import LOCK, read_pins, requirements_of
 from tests.deploy.installations import JOB, Environment, copy_source, make_root, run
 from tests.system.waiting import wait_until
 
@@ -50,8 +52,10 @@ def podman(tmp_path_factory):
     shutil.rmtree(options["runroot"], ignore_errors=True)
 
 
-def build(podman, folder, name="Dockerfile"):
-    """Build the image `gossipd`. Returns the options that mount what its base borrows."""
+def build(podman, folder, name="Dockerfile", wheels=None):
+    """Build the image `gossipd`. Returns the options that mount what its base borrows.
+
+    pip finds packages in the folder `wheels`."""
     source = copy_source(folder / "source")
     dockerfile = source / "deploy" / "docker" / name
     mounts = [f"--volume={path}:{path}:ro" for path in make_root(folder / "base")]
@@ -64,6 +68,9 @@ def build(podman, folder, name="Dockerfile"):
     run("tar", "--create", "--file", folder / "base.tar", "--directory", folder / "base", ".")
     base = re.search(r"^FROM (\S+)", dockerfile.read_text(), re.MULTILINE)[1]
     changes = [f"--change=ENV {variable}" for variable in BASE_VARIABLES]
+    if wheels:
+        mounts.append(f"--volume={wheels}:/srv:ro")
+        changes += ["--change=ENV PIP_FIND_LINKS=/srv", "--change=ENV PIP_IGNORE_INSTALLED=1"]
     podman("import", *changes, folder / "base.tar", f"docker.io/library/{base}")
     options = "--pull-never --layers=false --format=docker --isolation=chroot --tag=gossipd"
     podman("build", *options.split(), *mounts, "--file", dockerfile, source)
@@ -108,8 +115,25 @@ def test_the_image_is_built_and_its_peer_trains_and_exchanges_files(podman, tmp_
     assert podman("inspect", "--format={{.State.ExitCode}}", "peer").strip() == "0"
 
 
-def test_the_relays_image_prints_a_code(podman, tmp_path):
-    options = build(podman, tmp_path, "relay.Dockerfile")
+@pytest.fixture
+def relay_wheels(tmp_path):
+    """A folder with the locked packages of the relay's image."""
+    locked = tmp_path / "locked.txt"
+    locked.write_text(requirements_of(read_pins(LOCK.read_text()), ["build", "relay"]))
+    folder = tmp_path / "wheels"
+    run(sys.executable, "-m", "pip", "download", "--no-deps", "--dest", folder, "-r", locked)
+    return folder
+
+
+def test_an_image_is_not_built_from_a_changed_package(podman, tmp_path, relay_wheels):
+    with zipfile.ZipFile(next(relay_wheels.glob("trio-*.whl")), "a") as wheel:
+        wheel.writestr("trio/added.py", "")
+    with pytest.raises(AssertionError, match="DO NOT MATCH THE HASHES"):
+        build(podman, tmp_path, "relay.Dockerfile", relay_wheels)
+
+
+def test_the_relays_image_prints_a_code(podman, tmp_path, relay_wheels):
+    options = build(podman, tmp_path, "relay.Dockerfile", relay_wheels)
     options += ["--network=none", "--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024"]
     output = podman("run", *options, "--entrypoint=echo", "gossipd", "it runs", check=False)
     if "it runs" not in output.splitlines():

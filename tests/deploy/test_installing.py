@@ -8,6 +8,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from daemon.version import VERSION
+from deploy.lock import LOCK, PYTORCH, read_pins
 from tests.deploy.installations import Environment, build_wheel, copy_source, run, wheel_of
 from tests.releases.programs import ROOT, TODAY
 
@@ -19,11 +20,11 @@ OURS = "import cli, daemon.job.posting, daemon.version; print(daemon.version.VER
 def test_pip_may_keep_any_later_pytorch_and_the_tested_one_is_admitted():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     admitted = {need.name: need.specifier for need in map(Requirement, project["dependencies"])}
-    lines = (ROOT / "constraints.txt").read_text().splitlines()
-    tested = dict(line.split("==") for line in lines if not line.startswith("#"))
+    pins = read_pins(LOCK.read_text())
+    tested = dict(pin.requirement.split("==") for pin in pins if pin.name in PYTORCH)
     assert tested.keys() == {"torch", "torchvision"}
     for name, version in tested.items():
-        assert version.replace("*", "0") in admitted[name]
+        assert version in admitted[name]
         assert {bound.operator for bound in admitted[name]} == {">="}
 
 

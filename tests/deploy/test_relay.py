@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 
 from daemon.version import VERSION
+from deploy.lock import LOCK, read_pins, requirements_of
 from learner.protocol.libraries import NO_TORCH
 from tests.deploy.installations import JOB, Environment, run, wheel_of
 from tests.releases.programs import ROOT
@@ -66,7 +67,9 @@ def test_a_machine_without_pytorch_relays_and_controls_and_a_learner_says_so(tmp
 def test_a_relay_starts_with_only_the_libraries_of_its_image(tmp_path):
     dockerfile = (ROOT / "deploy" / "docker" / "relay.Dockerfile").read_text()
     environment = Environment(tmp_path / "environment")
-    environment.pip("install", *re.search(r"RUN pip install (.*)", dockerfile)[1].split())
+    groups = re.search(r"lock\.py (.*) >", dockerfile)[1].split()
+    (tmp_path / "locked.txt").write_text(requirements_of(read_pins(LOCK.read_text()), groups))
+    environment.install("--require-hashes", "--requirement", tmp_path / "locked.txt")
     environment.pip("install", "--no-deps", wheel_of())
     command = [environment.bin / "gossipd", "relay", "--json", "--listen", "127.0.0.1:0"]
     command += ["--data-dir", tmp_path / "data"]
