@@ -80,7 +80,8 @@ def test_an_export_loads_in_the_users_own_code(learner, script, folder, make):
     learner.finish()
     one.ended()
     layout = stored_layout(folder / "checkpoints")
-    assert layout.rest == weights_of(model, Ranks()).state_extras
+    unhashed = {"unhashed": {"mask": True}} if make is Masked else {}
+    assert layout.rest == weights_of(model, Ranks()).state_extras | unhashed
     users = make()
     users.load_state_dict(load_file(path))
     for name, tensor in model.state_dict().items():
