@@ -89,8 +89,10 @@ def since(version: int) -> msgspec.Meta:
     return msgspec.Meta(extra={"since": version})
 
 
-def _fields(value: msgspec.Struct, version: int) -> tuple[Any, ...]:
-    """Return the array that encodes a struct in an older protocol version."""
+def _fields(value: msgspec.Struct | frozenset[Any], version: int) -> tuple[Any, ...]:
+    """Return the array that encodes a struct or a set in an older protocol version."""
+    if isinstance(value, frozenset):
+        return tuple(value)
     tag = value.__struct_config__.tag
     fields = msgspec.structs.astuple(value)[: _known_fields(type(value), version)]
     return fields if tag is None else (tag, *fields)
