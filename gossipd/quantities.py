@@ -49,3 +49,8 @@ def duration(seconds: float) -> str:
     if seconds < 48 * 3600:
         return f"{seconds / 3600:.1f} h"
     return f"{seconds / 86400:.0f} days"
+
+
+def accuracy_scale(accuracy: float | None) -> float:
+    """Return the value that stands for all records: 100 if a script reports per cent, else 1."""
+    return 100.0 if accuracy is not None and accuracy > MAX_FRACTION else 1.0

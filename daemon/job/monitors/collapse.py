@@ -43,6 +43,7 @@ from daemon.job.state.metric_drops import (
 )
 from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE
+from gossipd.quantities import accuracy_scale
 from gossipd.tasks.metrics import METRICS, is_larger_better
 from learner.job.plans import has_steady_partners
 from learner.job.settings import Job
@@ -215,13 +216,15 @@ class Series:
             return None
         # The first few values do not show the noise yet. An untrained model's score can jump when
         # it guesses another class, so a fall from below one half proves nothing then.
-        if len(self._recent) < MIN_VALUES and level < 1 / 2:
+        scale = accuracy_scale(level) if self._name == ACCURACY else 1.0
+        if len(self._recent) < MIN_VALUES and level < scale / 2:
             return None
         # The fall may be chance. An accuracy p on n records has the standard error sqrt(p (1 - p) /
         # n); p is taken halfway between the old and the new value.
         if records:
-            midpoint = (level + value) / 2
-            if level - value <= ERRORS * math.sqrt(max(0.0, midpoint * (1 - midpoint)) / records):
+            midpoint = (level + value) / 2 / scale
+            standard_error = scale * math.sqrt(max(0.0, midpoint * (1 - midpoint)) / records)
+            if level - value <= ERRORS * standard_error:
                 return None
         return level - LOST_FRACTION / 2 * abs(level)
 

@@ -17,6 +17,7 @@ from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.progress import Standing
 from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE
+from gossipd.quantities import accuracy_scale
 from learner.job.settings import Job
 from learner.metadata.constant_answer import DEAD, FAR, is_ahead, is_unclear, shortfall
 from learner.protocol.messages import Scores
@@ -62,7 +63,8 @@ class ConstantAnswer:
         if (scores := result.scores) is None:
             return Verdict()
         if result.accuracy_before is not None and result.accuracy_after is not None:
-            self._mixing_costs.append(result.accuracy_before - result.accuracy_after)
+            scale = accuracy_scale(max(result.accuracy_before, result.accuracy_after))
+            self._mixing_costs.append((result.accuracy_before - result.accuracy_after) / scale)
         self.scores = scores
         self._times_behind = 0 if is_ahead(scores) else self._times_behind + 1
         # A model with too many inactive (`dead`) units in a layer gets no more time.

@@ -19,6 +19,7 @@ from typing import NamedTuple
 from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE, Message
+from gossipd.quantities import accuracy_scale
 from learner.metadata.model_figures import OTHER, SAME
 
 WORSE = "worse"  # the kind of the warning
@@ -44,6 +45,7 @@ class Decline:
 
     def __init__(self, samples: int) -> None:
         self._samples = samples
+        self._full_accuracy = 1.0  # 100 once a script has reported one in per cent
         self._begin(SAME)
 
     def _begin(self, chosen_on: str) -> None:
@@ -71,9 +73,12 @@ class Decline:
         )
         if not math.isfinite(evaluation.choosing + evaluation.reporting):  # e.g. no evaluation
             return Verdict()
-        # Evaluations on different records cannot be compared, so begin anew if they change.
+        # Evaluations on different records or scales cannot be compared, so begin anew if these
+        # change.
         chosen_on = _chosen_on(result)
-        if chosen_on != self._chosen_on:
+        full_accuracy = max(self._full_accuracy, accuracy_scale(reporting.get("accuracy")))
+        if (chosen_on, full_accuracy) != (self._chosen_on, self._full_accuracy):
+            self._full_accuracy = full_accuracy
             self._begin(chosen_on)
         if len(self._last) == WINDOW:
             self._earlier_sum += self._last[0].reporting
@@ -112,6 +117,8 @@ class Decline:
             return Message(
                 f"the last models' mean loss on {records} has risen to {-now:.3g}", earlier_text
             )
+        before /= self._full_accuracy
+        now /= self._full_accuracy
         midpoint = (before + now) / 2
         # A group of records counts as one observation.
         count = reporting.get("groups") or self._samples

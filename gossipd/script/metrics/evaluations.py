@@ -43,7 +43,7 @@ ARRAY_KEYS = ("outputs", "probabilities", "targets", "groups")
 MAX_OUTPUTS = 1 << 21
 MIN_PROBABILITY = 1e-7  # a probability of 0 or 1 has no logit
 NO_FRACTION = (
-    "evaluate returns the accuracy {:.4g}, but gossipd's warnings and its count of records need a"
+    "evaluate returns the accuracy {:.4g}, but gossipd's count of its records needs a"
     " fraction from 0 to 1: leave out the factor 100"
 )
 

@@ -210,3 +210,10 @@ def test_a_run_that_continues_a_model_has_not_regrouped():
     for result in rounds("accuracy_after", [0.9, 0.9, *[0.1] * 5], neighbours=2):
         verdict = monitor.add(dataclasses.replace(result, round=result.round + 100))
     assert verdict.warnings[COLLAPSED]
+
+
+@pytest.mark.parametrize(("values", "expected"), [([0.3, 0.1], []), ([0.87, 0.2], [30])])
+def test_an_accuracy_in_per_cent_collapses_like_a_fraction(values, expected):
+    for scale in (1, 100):
+        scaled = [scale * value for value in values]
+        assert warned(rounds("accuracy_after", scaled, every=15)) == expected

@@ -93,3 +93,11 @@ def test_a_restart_remembers_the_best_round():
         course.add(n, {"accuracy_after": 0.9, "is_restored": True})
     assert not any(course.add(n, {"accuracy_after": 0.8}) for n in range(9, 9 + 1))
     assert any(course.add(n, {"accuracy_after": 0.8}) for n in range(10, 14))
+
+
+@pytest.mark.parametrize("last", [91.55, 90.0, 80.0])
+def test_an_accuracy_in_per_cent_is_judged_and_worded_like_a_fraction(last):
+    per_cent = [40.0, *[91.6] * 10, *[last] * 10]
+    warning = run(per_cent)[0].warning
+    assert warning == run([value / 100 for value in per_cent])[0].warning
+    assert ("has fallen to 80.0 %" in warning) if last == 80 else not warning
