@@ -43,11 +43,14 @@ class Arrays:
         if not sum(np.size(arrays[name]) for name in self._names):
             raise Refused("the dictionary has no arrays: there is nothing to train")
 
-    def write(self, out: memoryview | None, *, buffers: bool) -> bool:
+    def write(self, out: memoryview | None, *, buffers: bool, is_loaded: bool = False) -> bool:
         is_changed = False
         for name, part in self._parts(out):
             before = part if is_changed else part.copy()  # after one change, no copy is needed
-            part[...] = np.asarray(self._arrays[name])
+            values = np.asarray(self._arrays[name])
+            if is_loaded and values.itemsize < 4:
+                values = _with_remainders(values, part)
+            part[...] = values
             is_changed = is_changed or not np.array_equal(part, before)
         return is_changed
 
@@ -62,7 +65,12 @@ class Arrays:
     ) -> None:
         pairs = zip(self._parts(source, ranges), self._parts(sent, ranges), strict=True)
         for (name, new), (_, old) in pairs:
-            self._put(name, np.asarray(self._arrays[name], np.float32) + (new - old))
+            values = np.asarray(self._arrays[name])
+            if values.itemsize < 4:  # the remainders stay in the vector
+                change = _rounded(new, values) - _rounded(old, values)
+            else:
+                change = new - old
+            self._put(name, values.astype(np.float32) + change)
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
         names = self._names if parameters else []
@@ -103,3 +111,17 @@ class Arrays:
         namespace = getattr(old, "__array_namespace__", None)
         make_array = namespace().asarray if namespace is not None else type(old)
         self._arrays[name] = make_array(np.array(value), dtype=old.dtype)
+
+
+def _rounded(values: Vector, coarse: np.ndarray[Any, Any]) -> Vector:
+    """Return float32 values as the 16-bit array `coarse` would hold them."""
+    return values.astype(coarse.dtype).astype(np.float32)
+
+
+def _with_remainders(coarse: np.ndarray[Any, Any], loaded: Vector) -> Vector:
+    """Return a 16-bit array plus what was rounded away when it was `loaded`, by the rule in
+    `gossipd.script.model.tensors`."""
+    values = coarse.astype(np.float32)
+    with np.errstate(over="ignore", invalid="ignore"):
+        precise = loaded - _rounded(loaded, coarse) + values
+        return np.where(_rounded(precise, coarse) == values, precise, values)

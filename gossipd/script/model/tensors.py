@@ -6,6 +6,9 @@ other tensors, such as a quantized weight; `plain` reads it, and `assign` writes
 
 Rules kept here:
 - the vector is float32. It has the parameters first, and then the buffers;
+- a 16-bit tensor holds its part of the vector rounded. The *remainder* stays in the vector, so that
+  changes below the tensor's last bit add up over the rounds. A remainder is dropped if the value
+  would no longer round to the script's, as for a weight that the script has set to zero;
 - a tensor has the name that it has in the state_dict of the model without wrappers such as
   DistributedDataParallel;
 - tensors are looked up by their names at each use: `model.to(…)`, `load_state_dict(assign=True)`
@@ -60,8 +63,11 @@ class Weights(Protocol):
     buffers: Shapes
     state_extras: StateExtras
 
-    def write(self, out: memoryview | None, *, buffers: bool) -> bool:
-        """Copy the weights to `out`. Returns whether that changed it."""
+    def write(self, out: memoryview | None, *, buffers: bool, is_loaded: bool = False) -> bool:
+        """Copy the weights to `out`. Returns whether they differ from what it held.
+
+        `is_loaded` says that the weights were last loaded from `out`, which then keeps its
+        remainders."""
 
     def replace(
         self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
@@ -140,13 +146,16 @@ class Tensors:
         self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
         self._bucket_values = min(MAX_VALUES, dimension(self.parameters)) // 4
 
-    def write(self, out: memoryview | None, *, buffers: bool) -> bool:
+    def write(self, out: memoryview | None, *, buffers: bool, is_loaded: bool = False) -> bool:
         if buffers:
             self._look_for_more_buffers()
         is_changed = False
         for values, part in self._on_host(out, buffers):
-            is_changed = is_changed or _differs(values, part)
-            part.copy_(values)
+            if is_loaded and _is_coarse(values):
+                is_changed |= _write_with_remainders(values, part)
+            else:
+                is_changed = is_changed or _differs(values, part)
+                part.copy_(values)
         return is_changed
 
     def replace(
@@ -164,8 +173,12 @@ class Tensors:
         # Both lists have the parameters first. Count those that are in `ranges`.
         parameter_count = len(list(self._parts(None, False, ranges)))
         # `changes` has views of `sent`, which now becomes the mixing's change.
-        for (_, new), (_, old) in zip(new_parts, changes, strict=True):
-            if new is not None and old is not None:
+        for (tensor, new), (_, old) in zip(new_parts, changes, strict=True):
+            if new is None or old is None:
+                continue
+            if _is_coarse(tensor):  # the remainders stay in the vector
+                old.copy_(_rounded(new, tensor).sub_(_rounded(old, tensor)))
+            else:
                 torch.sub(new, old, out=old)
         for targets, parts in self._own_batches(changes[:parameter_count]):
             bucket = Bucket(targets)
@@ -428,6 +441,31 @@ def _for_rounding(value: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
     # Round the bit pattern to the nearest multiple of `unit`.
     unit = 1 << NOISY_BITS
     return (value.view(torch.int32) + unit // 2).bitwise_and_(-unit).view(torch.float32)
+
+
+def _is_coarse(tensor: torch.Tensor) -> bool:
+    """Whether a tensor holds the vector's values only rounded, and leaves remainders."""
+    return tensor.is_floating_point() and tensor.dtype.itemsize < 4
+
+
+def _rounded(values: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
+    """Return float32 values as the coarse `target` would hold them."""
+    return _for_rounding(values, target).to(target.dtype).float()
+
+
+def _write_with_remainders(tensor: torch.Tensor, part: torch.Tensor) -> bool:
+    """Write a coarse CPU tensor to its part of the vector, and keep the part's remainders. Returns
+    whether the tensor has changed since it was loaded from there."""
+    import torch
+
+    is_changed = False
+    for coarse, loaded in _piece_pairs(tensor, part):
+        values = coarse.float()
+        held = _rounded(loaded, tensor)
+        is_changed = is_changed or not values.equal(held)
+        precise = loaded.sub_(held).add_(values)
+        torch.where(_rounded(precise, tensor) == values, precise, values, out=loaded)
+    return is_changed
 
 
 def _tensor_at(model: torch.nn.Module, path: Sequence[str]) -> torch.Tensor | None:

@@ -169,7 +169,8 @@ class Handover:
         segments = attachment.segments
         buffers = attachment.welcome.exchanges_buffers
         self._check_replaced()
-        has_moved = self._weights.write(segments.model if segments else None, buffers=buffers)
+        model = segments.model if segments else None
+        has_moved = self._weights.write(model, buffers=buffers, is_loaded=True)
         # The learner has accepted the turn, so the guard may later return to this state.
         if attachment.welcome.has_guard:
             self._recovery.keep(attachment)
