@@ -133,6 +133,7 @@ class Catalogue:
         )
         timeline = Timeline(
             self.snapshots.mark,
+            self.snapshots.mark_soon,
             self.snapshots.on_unknown_signature,
             self.snapshots.on_unknown_notice,
         )
@@ -512,7 +513,7 @@ def _trains_private_script(job: LocalJob) -> bool:
     `average` from those of other programs.
     """
     posted = job.posted
-    if posted is None or job.board.withdrawal:
+    if posted is None or posted.refused or job.board.withdrawal or job.local.is_outside:
         return False
     return posted.job.trains_script and posted.job.privacy.active
 

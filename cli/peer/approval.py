@@ -123,7 +123,7 @@ def _watch_members(target: Target, approves: bool, asks: bool) -> None:
             assert sums is not None  # an approved job waits only for the members of its sums
             are_few = sum(member["counts"] for member in sums["members"]) < sums["smallest"]
             is_first = answer["version"] == 1 and not call(target, "train.status")["round"]
-            if approves and is_first and are_few:
+            if approves and is_first and are_few and not answer["weakening"]:
                 _approve_unasked(target, answer)
             elif asks:
                 _ask(target, answer)

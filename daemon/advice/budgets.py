@@ -91,7 +91,7 @@ def unlimited(job: LocalJob) -> Message | None:
         return None
     # No warning if the owner is asked about each version. `approval.kind` is set if the owner has
     # approved later versions in advance.
-    if board.asks(posted.job) and not (board.approval.kind and board.is_approved(posted)):
+    if board.approve != "never" and not (board.approval.kind and board.is_approved(posted)):
         return None
     warning = (
         f"each later version of this job spends another ε = {posted.job.privacy.epsilon:g} on your"

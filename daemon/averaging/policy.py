@@ -35,7 +35,10 @@ class Policy:
         if self.private_scripts:
             job = self.private_scripts[0]
             text = f"the job {job!r} is private, and an average has no differential privacy"
-            remedy = "use values that do not depend on the records, such as published statistics"
+            remedy = (
+                "use values that do not depend on the records, such as published statistics; or end"
+                " your part in that job: gossipctl job withdraw"
+            )
             raise AverageFailed("refused", text, remedy)
         if privacy.secure_aggregation and not is_masked:
             text = "the owner has set privacy.secure_aggregation, which allows only masked averages"

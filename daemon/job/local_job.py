@@ -51,6 +51,7 @@ from daemon.job.scripts.missed_runs import MissedRuns
 from daemon.job.scripts.waits import ScriptWaits
 from daemon.job.state.gate import ANY_JOB, AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.spent import would_spend_again
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import checkpoint_dir, saved_runs, why_not_continued
 from daemon.job.training.defaults import Choice, Defaults
@@ -133,6 +134,9 @@ class LocalJob:
                 max_base_gb=config.bases.max_gb,
                 is_outside=lambda: local.is_outside,
                 last_group=lambda: self.extension.last_group(),
+                spends_again=lambda run: (
+                    not config.privacy.epsilon and would_spend_again(local.store, run)
+                ),
             ),
             authors,
             self._on_posted,

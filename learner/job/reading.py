@@ -75,9 +75,9 @@ def default_script_job() -> Job:
 
 
 def for_script(table: dict[str, Any]) -> dict[str, Any]:
-    """Return a job's unchecked table with the model "script", unless it names a model."""
+    """Return a job's unchecked table with the model "script", unless it names a model or data."""
     model = table.get("model", {})
-    if not isinstance(model, dict) or written_base(table):
+    if not isinstance(model, dict) or "data" in table or written_base(table):
         return table
     return {**table, "model": {"name": "script", **model}}
 

@@ -22,6 +22,8 @@ def network(*, prior=0.5, counts=(1, 1), base=1.0):
     model.prior = nn.Parameter(torch.tensor([prior, 1 - prior]), requires_grad=False)
     model.loss = nn.Module()
     model.loss.weight = nn.Parameter(torch.tensor([1 / prior, 1.0]), requires_grad=False)
+    model.table = nn.Embedding.from_pretrained(torch.tensor([[prior], [1.0]]))
+    model[0].bias.requires_grad_(False).fill_(prior)
     model.register_buffer("counts", torch.tensor(counts))
     return model
 

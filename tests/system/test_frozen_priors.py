@@ -11,11 +11,11 @@ from tests.system.waiting import wait_until
 LIMIT_S = 120
 JOB = 'model.name = "script"\ntraining = {rounds = 100000, min_peers = 2}'
 SCRIPT = """
-import sys
+import json, sys
 import torch, gossipd
 
 model = torch.nn.Linear(1, 1)
-model.prior = torch.nn.Parameter(torch.tensor([float(sys.argv[1]), 1.0]), requires_grad=False)
+model.prior = torch.nn.Parameter(torch.tensor(json.loads(sys.argv[1])), requires_grad=False)
 peer = gossipd.attach(model)
 while not peer.finished:
     peer.step(loss=1.0)
@@ -34,7 +34,7 @@ def test_a_script_with_another_prior_is_refused(network, monkeypatch):
         command = [sys.executable, "-c", SCRIPT, prior]
         return subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True)
 
-    with start_script(ann, "4") as leader, start_script(bob, "7") as follower:
+    with start_script(ann, "[9.0, 1.0]") as leader, start_script(bob, "[1.0, 9.0]") as follower:
         try:
             _, errors = follower.communicate(timeout=LIMIT_S)
             assert follower.returncode != 0

@@ -49,10 +49,11 @@ from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
 from learner.job.defaults import ScriptTraits, as_shown
 from learner.job.lengths import written_length
-from learner.job.reading import job_from_table, job_from_toml
+from learner.job.reading import for_script, job_from_table
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import MIN_MEMBERS
 from learner.job.settings import Job
+from learner.job.toml_files import parse_toml
 from learner.metadata.totals import revealed
 from learner.programs import DIED, ProgramFailed
 from learner.questions import CheckCode
@@ -386,7 +387,8 @@ async def submit(
     ] = False,
 ) -> SubmittedJob:
     """Make a job (as an object, or as TOML text) the network's job."""
-    parsed = await checked_job(current.config, job, toml)
+    has_script = current.posted is not None and current.posted.job.trains_script
+    parsed = await checked_job(current.config, job, toml, has_script=has_script)
     if for_later_runs:
         return _correct_template(current, parsed)
     if fresh:
@@ -510,29 +512,35 @@ def check_enough_members(job: LocalJob, settings: Job) -> None:
         raise job_invalid(message)
 
 
-async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | None) -> Job:
-    """Parse and check the job that a client gives as an object or as TOML text. Raises RpcError."""
+async def checked_job(
+    config: Config, job: dict[str, Any] | None, toml: str | None, *, has_script: bool = False
+) -> Job:
+    """Parse and check the job that a client gives as an object or as TOML text. If it replaces a
+    job for scripts (`has_script`), it need not name that model again. Raises RpcError."""
     # Parse in a thread, because thousands of columns take seconds, and heartbeats must go on
     # meanwhile. Hashing the files of a base may even take minutes, so a daemon that stops abandons
     # the thread.
     parsed = await trio.to_thread.run_sync(
-        _parse_job, job, toml, config.bases_dir, abandon_on_cancel=True
+        _parse_job, job, toml, config.bases_dir, has_script, abandon_on_cancel=True
     )
     if config.learner.enabled:
         await _check_code(config, parsed)
     return parsed
 
 
-def _parse_job(table: dict[str, Any] | None, toml: str | None, bases_dir: Path) -> Job:
+def _parse_job(
+    table: dict[str, Any] | None, toml: str | None, bases_dir: Path, has_script: bool
+) -> Job:
+    if (table is None) == (toml is None):
+        message = "give either job (an object) or toml (a string)"
+        raise job_invalid(message)
     try:
-        if toml is not None and table is None:
-            return job_from_toml(toml, source="job", bases_dir=bases_dir)
-        if table is not None and toml is None:
-            return job_from_table(table, source="job", bases_dir=bases_dir)
+        if table is None:
+            table = parse_toml(toml or "", source="job")
+        table = for_script(table) if has_script else table
+        return job_from_table(table, source="job", bases_dir=bases_dir)
     except SchemaError as error:
         raise job_invalid(str(error), *map(str, error.problems)) from None
-    message = "give either job (an object) or toml (a string)"
-    raise job_invalid(message)
 
 
 async def _check_code(config: Config, settings: Job) -> None:

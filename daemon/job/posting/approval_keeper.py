@@ -205,7 +205,8 @@ class ApprovalKeeper:
         """Whether a later version runs with the members of the last approval. That includes a
         script's version, about which its owner is not asked."""
         board = self._board
-        return board.is_approved(posted) or (board.sets_protection and not board.asks(posted.job))
+        runs_unasked = board.uses_owners_data(posted.job) and not board.asks(posted.job)
+        return runs_unasked or board.is_approved(posted)
 
     def _stored_protection(self) -> Protection:
         """Read the protection of the version before. Releases up to 0.8.0 have stored two of its

@@ -58,12 +58,14 @@ class JobBoard:
         max_base_gb: float = math.inf,
         is_outside: Callable[[], bool] = lambda: False,
         last_group: Callable[[], str] = lambda: "",
+        spends_again: Callable[[str], bool] = lambda run: False,
     ) -> None:
         """Take the owner's settings.
 
         - `approve`: the setting learner.approve, which says when the owner is asked (`why_asked`).
         - `is_outside`: returns whether the job is a closed study in which this peer is not a site.
         - `last_group`: returns the sites of this peer's last totals, separated by commas.
+        - `spends_again`: returns whether a private run would add to spent ε, without a limit.
 
         The other arguments are the fields of `OwnerLimits`.
         """
@@ -79,6 +81,7 @@ class JobBoard:
         self.approve = approve
         self._is_outside = is_outside
         self._last_group = last_group
+        self._spends_again = spends_again
         self.protection = Protection()  # that of the version before; see `sets_protection`
         self.approval = Approval()  # the owner's last approval; empty if there is none
         # By run: why this peer's changed data need a new approval
@@ -125,12 +128,13 @@ class JobBoard:
         just be copied from the current job, which another member may have written. The owner then
         agrees only if they had agreed for the current job, and no site is new.
 
-        Likewise, a job may be a copy of a version that waits because it gives away more. If it does
-        that too, it gets no approval.
+        A job that gives away more gets no approval if the owner may not have meant that: it may be
+        a copy of a version that waits for this reason, or come from a file without [privacy].
 
         `is_repeat` is true if the owner submits the same job again on purpose (`job.repeat`).
         """
-        if self.weakening and self._weakening_by(posted.job):
+        may_be_unmeant = self.weakening or self.protection.is_dropped_by(posted.job)
+        if may_be_unmeant and self._weakening_by(posted.job):
             return self.approval
         requested_threshold = asked_threshold(posted.job)  # 0 if the job asks for none
         approves_lower_threshold = bool(requested_threshold)
@@ -255,7 +259,15 @@ class JobBoard:
             approved = self.approval.job
             if approved is not None and approved.privacy.active:
                 reason += f", and spend another ε = {posted.job.privacy.epsilon:g}"
-        return reason
+        return reason or self._why_script_waits(posted)
+
+    def _why_script_waits(self, posted: PostedJob) -> str:
+        """Starting a script allows a private job's ε once, as an approval does."""
+        job = posted.job
+        is_private_script = job.trains_script and job.privacy.active
+        if not is_private_script or self.approve == "never" or not self._spends_again(posted.run):
+            return ""
+        return f"the job {job.name} would spend another ε = {job.privacy.epsilon:g} on your records"
 
     def asks(self, job: Job) -> str:
         """Return why the owner must be asked before another member's job runs here, or ''."""
@@ -271,13 +283,13 @@ class JobBoard:
         return self._weakening_by(posted.job)
 
     def _weakening_by(self, job: Job) -> str:
-        if not self._uses_owners_data(job):
+        if not self.uses_owners_data(job):
             return ""
         return self.protection.weakened_by(job, has_own_source=bool(self.limits.source))
 
     def protection_of(self, job: Job) -> Protection:
         """Return how a job protects the data of this peer."""
-        if not self._uses_owners_data(job):
+        if not self.uses_owners_data(job):
             return Protection()
         return Protection.of(job, has_own_source=bool(self.limits.source))
 
@@ -285,12 +297,12 @@ class JobBoard:
     def sets_protection(self) -> bool:
         """Whether the next version must protect the owner as well as the current one."""
         posted = self.posted
-        if posted is None or self._is_outside() or not self._uses_owners_data(posted.job):
+        if posted is None or self._is_outside() or not self.uses_owners_data(posted.job):
             return False
         may_be_read = self.approve != "never" and not self.weakening
         return posted.run == self.approval.run or may_be_read
 
-    def _uses_owners_data(self, job: Job) -> bool:
+    def uses_owners_data(self, job: Job) -> bool:
         """Whether a job has data to protect, or the owner wants to be asked about all jobs."""
         return job.trains_script or bool(self.private_data(job)) or self.approve == "always"
 

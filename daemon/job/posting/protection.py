@@ -5,7 +5,7 @@ that names it. No standing approval, flag or restart replaces that. More means:
 - less differential privacy;
 - fewer masks, on updates or on totals;
 - more recipients;
-- other data: a source, a column or a total that the version before did not use.
+- other data: a source, a column, a total or a part of the model that was not used before.
 
 Code needs no comparison, because an approval always names its hash (`consent.why_asked`).
 """
@@ -19,9 +19,13 @@ from learner.job.settings import Job
 from learner.metadata.totals import has_plain_totals, has_totals
 from learner.schema import as_table, toml_value
 
-# The keys of [statistics] that give nothing away by themselves. A lower `least_records` has an
+# The keys of [statistics] that ask for no total. A lower `least_records` has an
 # approval of its own.
 NO_TOTALS = ("only", "least_records")
+# A use that covers all narrower ones, by the words with which these begin.
+ALL_COLUMNS = "all columns"
+ALL_LAYERS = "all layers"
+COVERED = {ALL_COLUMNS: ("the column ", "another list of columns"), ALL_LAYERS: ("the layers ",)}
 MAX_NAMED = 3  # a reason names this many new uses
 
 
@@ -44,7 +48,11 @@ class Protection:
             smallest_group=smallest_group(job),
             masks_totals=has_totals(job) and not has_plain_totals(job),
             recipients=job.study.recipients,
-            uses=(*_records_used(job, has_own_source=has_own_source), *_totals_used(job)),
+            uses=(
+                *_records_used(job, has_own_source=has_own_source),
+                *_model_sent(job),
+                *_totals_used(job),
+            ),
         )
 
     def weakened_by(self, job: Job, *, has_own_source: bool) -> str:
@@ -58,6 +66,12 @@ class Protection:
         reasons.append(self._other_data(now))
         text = ", and ".join(filter(None, reasons))
         return text and f"the job {job.name} {text}"
+
+    def is_dropped_by(self, job: Job) -> bool:
+        """Whether a job lacks the noise or the secure sums altogether, as one from a file does that
+        does not name them."""
+        lacks_noise = self.budget is not None and not job.privacy.active
+        return lacks_noise or (self.smallest_group > 0 and not job.privacy.secure_aggregation)
 
     def _less_privacy(self, now: Protection) -> str:
         if self.budget is None:
@@ -81,7 +95,8 @@ class Protection:
         if self.uses is None:
             return ""
         used_before = set(self.uses)
-        new = [use for use in now.uses or () if use not in used_before]
+        covered = tuple(start for use in used_before for start in COVERED.get(use, ()))
+        new = [use for use in now.uses or () if not (use in used_before or use.startswith(covered))]
         if len(new) > MAX_NAMED:
             new[MAX_NAMED:] = [f"{len(new) - MAX_NAMED} more"]
         return f"would also use {', '.join(new)}" if new else ""
@@ -102,10 +117,21 @@ def _records_used(job: Job, *, has_own_source: bool) -> list[str]:
     if data.attached:  # the job has only the hash of its columns
         uses.append(f"another list of columns ({data.attached[:8]})")
     elif not data.columns:
-        uses.append("all columns")
+        uses.append(ALL_COLUMNS)
     for name, column in data.columns.items():
         if column.get("kind") != "left out":
             uses.append(f"the column {name!r}")
+    return uses
+
+
+def _model_sent(job: Job) -> list[str]:
+    if not job.trains:
+        return []
+    personal = job.model.personal
+    uses = ["your records for training"]
+    uses.append(f"the layers outside {toml_value(personal)}" if personal else ALL_LAYERS)
+    if job.model.buffers != "keep":
+        uses.append("the model's buffers")
     return uses
 
 

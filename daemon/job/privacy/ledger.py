@@ -26,8 +26,6 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 
-import trio
-
 from daemon.config.settings import PrivacySettings
 from daemon.job.privacy.ancestors import ancestors
 from daemon.job.processes.learner_process import Learner
@@ -47,8 +45,6 @@ UNCOUNTED = "record uncounted "
 # imported file.
 SCRIPT = "script"
 IMPORT = "import"
-# The minimum time between two calls of `timeline.mark`, each of which sends a notice.
-MARK_S = 600.0
 
 UNSURE = Message(
     "this data directory is from a backup or snapshot, which does not know what was spent since",
@@ -76,7 +72,6 @@ class Ledger:
         self._is_counted = True  # False while the schedule has the rate 0
         self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
         self._reschedules = 0  # counts the calls of `reschedule`
-        self._next_mark_at = -math.inf  # see MARK_S
         # The round whose steps were counted before that round began; 0 for none.
         self._counted_ahead = 0
         self.warning = NO_MESSAGE  # why the last round could not train; empty if it could
@@ -184,9 +179,7 @@ class Ledger:
             )
         # A restored snapshot would lack these steps. So leave a mark at the other members, by which
         # this peer would notice the restore (`daemon.snapshots`).
-        if trio.current_time() >= self._next_mark_at:
-            self._next_mark_at = trio.current_time() + MARK_S
-            self._local.timeline.mark()
+        self._local.timeline.mark_soon()
         self._rounds_left -= 1
         self._reserve(schedule)
         return NO_MESSAGE

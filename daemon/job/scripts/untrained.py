@@ -120,9 +120,13 @@ class UntrainedCheck:
         skipped = script.buffers if resumes else ()
         untrained = map(TensorHash.parse, script.untrained_hashes)
         hashes = [tensor for tensor in untrained if not is_exchanged(tensor.name, skipped)]
+        # Without a norm, only the hash counts. Few values often have the same norm and projection
+        # in another order.
         frozen = [
             replace(
-                tensor, name=tensor.name[-MAX_NAME_LENGTH:] if n < MAX_FROZEN else FURTHER_FROZEN
+                tensor,
+                name=tensor.name[-MAX_NAME_LENGTH:] if n < MAX_FROZEN else FURTHER_FROZEN,
+                norm=0.0,
             )
             for n, tensor in enumerate(map(TensorHash.parse, script.small_frozen_hashes))
         ]

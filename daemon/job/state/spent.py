@@ -30,3 +30,9 @@ def has_spent(store: JobStore, runs: Collection[str]) -> bool:
     """
     runs_that_spent = {steps.run for steps in store.private_steps()} | declared(store).keys()
     return bool(store.get(EPSILON_UNKNOWN)) or not runs_that_spent.isdisjoint(runs)
+
+
+def would_spend_again(store: JobStore, run: str) -> bool:
+    """Whether earlier runs have spent ε at this peer, and `run` has not begun to."""
+    runs_that_spent = {steps.run for steps in store.private_steps()}
+    return bool(runs_that_spent) and run not in runs_that_spent

@@ -83,12 +83,15 @@ def _small_parameters(model: Any) -> set[int]:
 
 
 def _is_layer_weight(layer: torch.nn.Module, name: str) -> bool:
-    """Whether a parameter is the weight or bias of an ordinary layer. A loss's class weights may be
-    called `weight` too.
+    """Whether a parameter is the weight or bias of an ordinary frozen layer. A loss's class weights
+    may be called `weight` too. A small table of embeddings may hold such weights, and the only
+    frozen part of a layer, its bias, the classes' frequencies.
     """
-    if name not in ("weight", "bias"):
+    weight = getattr(layer, "weight", None)
+    is_table = "Embedding" in type(layer).__name__
+    if name not in ("weight", "bias") or is_table or getattr(weight, "requires_grad", False):
         return False
-    has_matrix = getattr(getattr(layer, "weight", None), "ndim", 0) >= 2
+    has_matrix = getattr(weight, "ndim", 0) >= 2
     return has_matrix or hasattr(layer, "reset_parameters") or "Norm" in type(layer).__name__
 
 

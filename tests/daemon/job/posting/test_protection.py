@@ -3,6 +3,7 @@
 import pytest
 
 from daemon.job.posting.protection import Protection
+from daemon.storage.store import PrivateSteps
 from learner.job.reading import job_from_table
 from tests.daemon.job.posting.test_approval_keeper import (
     approved,
@@ -53,6 +54,9 @@ def weakening(before, now, *, has_own_source=True):
         (study(closed=True), study(), "to any member of the network"),
         (study(), study(statistics={"regression": "logistic"}), "statistics.regression"),
         (study(), study(evaluation="held-out"), "an evaluation"),
+        (study(statistics={"only": True}), study(), "your records for training"),
+        ({"model": {"name": "script", "buffers": "keep"}}, SCRIPT, "the model's buffers"),
+        ({"model": {"personal": ["head.*"]}}, {}, "all layers"),
         (TABLE, with_columns(town={"kind": "number"}), "the column 'town'"),
         (TABLE, {"model": {"name": "linear"}, "data": {"source": "own"}}, "all columns"),
     ],
@@ -69,6 +73,8 @@ def test_a_version_gives_away_more(before, now, reason):
         (secure(min_peers=3), secure(min_peers=4, rounds=9)),
         (study("ABCD"), study("ABCD", without=["D"])),
         (study(), TABLE),
+        ({"model": {"name": "linear"}, "data": {"source": "own"}}, TABLE),
+        ({}, {"model": {"personal": ["head.*"]}}),
         (with_columns(town={"kind": "number"}), TABLE),
     ],
 )
@@ -128,8 +134,28 @@ async def test_submitting_a_copy_of_a_waiting_version_does_not_approve_it(peers)
         assert "drops differential privacy" in answer["approval"]
         await submitted(b, private(epsilon=0.5))
         assert not b.job.board.unapproved
-        await submitted(b, SCRIPT)  # the owner's own decision
+        await submitted(b, private(epsilon=2.0))  # the owner's own decision
         assert not b.job.board.unapproved
+
+
+async def test_a_file_that_names_neither_the_model_nor_the_privacy_keeps_both(peers):
+    async with peers() as start:
+        a = await member(start, "a")
+        await submitted(a, private())
+        answer = await a.call("job.submit", toml="training.evaluate_every = 1")
+        assert a.job.posted.job.trains_script
+        assert "drops differential privacy" in answer["approval"]
+        await a.call("job.approve", run=answer["run"])
+        assert not a.job.board.unapproved
+
+
+async def test_an_owner_who_is_never_asked_keeps_the_members_that_it_has_approved(peers):
+    async with peers() as start:
+        a, b, c = await members(start, "abc", **NEVER)
+        await b.call("job.approve", run=await submitted(a, secure(min_peers=3) | SCRIPT, b))
+        await member(start, "d", present=[a, b, c])
+        await submitted(a, secure(min_peers=3, rounds=7) | SCRIPT, b)
+        assert approved(b) == "abc"
 
 
 async def test_a_scripts_next_version_counts_no_further_members(peers):
@@ -154,3 +180,19 @@ async def test_the_protection_that_0_8_0_has_stored_holds(peers):
     async with peers() as start:
         b = await member(start, "b")
         assert "drops differential privacy, and drops secure" in b.job.board.unapproved
+
+
+@pytest.mark.parametrize(("limit", "waits"), [({}, True), ({"epsilon": 8.0}, False)])
+async def test_a_scripts_owner_is_asked_before_it_spends_another_epsilon(peers, limit, waits):
+    async with peers() as start:
+        a = await member(start, "a")
+        b = await member(start, "b", present=[a], privacy=limit)
+        await submitted(a, private(), b)
+        run = await submitted(a, private() | {"seed": 2}, b)  # the first has spent nothing
+        b.local.store.add_private_steps(PrivateSteps(run, 0.1, 1.0, 10))
+        assert not b.job.board.unapproved
+        run = await submitted(a, private() | {"seed": 3}, b)
+        assert ("would spend another ε = 1" in b.job.board.unapproved) == waits
+        await b.call("job.approve", run=run, later=True)
+        await submitted(a, private() | {"seed": 4}, b)
+        assert not b.job.board.unapproved
