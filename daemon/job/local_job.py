@@ -61,6 +61,7 @@ from daemon.job.training.supervisor import Supervisor
 from daemon.job.training.templates import Templates
 from daemon.storage.sent import GRADIENT
 from gossipd.messages import Message, Remedy
+from gossipd.tasks.directions import why_unclear
 from learner.job.defaults import ScriptTraits
 from learner.job.lengths import written_length
 from learner.job.plans import may_have_plan
@@ -323,6 +324,8 @@ class LocalJob:
             if copy_of and copy_of != self.run:
                 raise JobRejected("another job was submitted meanwhile, and that one stays")
             is_by_script = script is not None or bool(copy_of)
+            if not is_by_script:
+                self._check_direction(job.training.best_by)
             template = self.templates.after(job, is_by_script=is_by_script)
             if not is_by_script:
                 job = self.templates.with_last_fit(job)
@@ -347,6 +350,12 @@ class LocalJob:
             posted = await self._post(replace(job, length_keys=None), choice, is_repeat=is_repeat)
             self.templates.on_submitted(posted, template)
             return posted
+
+    def _check_direction(self, best_by: str) -> None:
+        """Raise JobRejected if a new job's metric needs a sign. The current job's has a meaning."""
+        is_current = self.posted is not None and self.posted.job.training.best_by == best_by
+        if not is_current and (question := why_unclear(best_by, "training.best_by = ")):
+            raise JobRejected(question)
 
     def allowed_keys(self) -> set[str]:
         """Return the keys whose values may leave, although they might be credentials."""

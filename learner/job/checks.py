@@ -10,6 +10,7 @@ import math
 from typing import TYPE_CHECKING
 
 from gossipd.tasks import TASKS
+from gossipd.tasks.directions import is_higher_better, without_sign
 from gossipd.tasks.metrics import is_larger_better, metrics_of
 from gossipd.tasks.scoring import event_of
 from learner.job import columns
@@ -76,14 +77,13 @@ def check_figures(job: Job, source: str) -> list[Problem]:
             problems.append(Problem(source, "data.event", str(error)))
     if job.trains_script:  # a script's evaluation may return any metric
         return problems
-    # A leading minus, as in "-name", says that smaller values of the metric are better.
     best_by = job.training.best_by
-    name = best_by.removeprefix("-")
+    name = without_sign(best_by)
     known = dict.fromkeys(["loss", task.main_metric, *metrics_of(task, len(classes))])
     if name not in known:
         message = f"this job has no figure {name!r:.80}"
         problems.append(Problem(source, "training.best_by", message, suggestion(name, known)))
-    elif best_by.startswith("-") and is_larger_better(name):
+    elif is_higher_better(best_by) != is_larger_better(name):
         message = f"{best_by} would keep the worst model"
         problems.append(Problem(source, "training.best_by", message, f'write "{name}"'))
     return problems

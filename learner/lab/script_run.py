@@ -23,6 +23,7 @@ from dataclasses import dataclass, field, replace
 import torch
 from torch import Tensor
 
+from gossipd.tasks.directions import without_sign
 from gossipd.trial.folders import Mirrors
 from learner.errors import LearnerError
 from learner.job.byzantine.attacks import why_cannot_act
@@ -333,5 +334,5 @@ def _main_metric(metrics: dict[str, float], job: Job) -> str:
     otherwise the first of `metrics`. The loss is taken only if there is no other metric.
     """
     # The "-" only says that smaller values are better.
-    candidates = (job.training.best_by.removeprefix("-"), *metrics)
+    candidates = (without_sign(job.training.best_by), *metrics)
     return next((name for name in candidates if name in metrics and name != "loss"), "loss")

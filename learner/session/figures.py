@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from gossipd.tasks.directions import without_sign
 from gossipd.tasks.metrics import METRICS
 from gossipd.tasks.withholding import why_withheld
 from learner.data.held_out.choosing import TOO_FEW
@@ -31,14 +32,14 @@ def last_chosen_on(evaluation: Evaluation, wanted: Training) -> str:
     has_too_few_records = scores is not None and not scores.choosing
     if not wanted.patience or has_too_few_records:
         return ""
-    is_by_gossipds_metric = scores is not None and wanted.best_by.removeprefix("-") in scores.all
+    is_by_gossipds_metric = scores is not None and without_sign(wanted.best_by) in scores.all
     return OTHER if is_by_gossipds_metric else SAME
 
 
 def why_not_chosen(evaluation: Evaluation, by: str) -> str:
     """Return why the metric `by` (`training.best_by`) cannot choose a best model; '' if it can."""
     scores = evaluation.scores
-    name = by.removeprefix("-")
+    name = without_sign(by)
     if scores is None:
         return ""
     if not scores.choosing:

@@ -5,16 +5,16 @@ from __future__ import annotations
 import math
 
 from daemon.job.state.round_result import RoundResult
-from gossipd.tasks.metrics import is_larger_better
+from gossipd.tasks.directions import is_higher_better, without_sign
 from learner.metadata.model_figures import OTHER, SAME
 
 
 def score(result: RoundResult, by: str, on: str = SAME) -> float | None:
     """Return a round's score; higher is better. Returns None if the metric was not measured.
 
-    `by` names the metric; a leading "-" says that lower values are better. `Choice` explains `on`.
+    `by` names the metric; it may have a sign. `Choice` explains `on`.
     """
-    name = by.removeprefix("-")
+    name = without_sign(by)
     # `reported` has the task's other metrics, or those that a script has reported.
     metrics = {
         **(result.reported or {}),
@@ -24,8 +24,7 @@ def score(result: RoundResult, by: str, on: str = SAME) -> float | None:
     value = (result.choosing or {}).get(name) if on == OTHER else metrics.get(name)
     if value is None or not math.isfinite(value):
         return None
-    is_higher_better = is_larger_better(name) and not by.startswith("-")
-    return float(value) if is_higher_better else -float(value)
+    return float(value) if is_higher_better(by) else -float(value)
 
 
 class Choice:
@@ -39,7 +38,7 @@ class Choice:
 
     def __init__(self, by: str) -> None:
         self._by = by
-        self.name = by.removeprefix("-")
+        self.name = without_sign(by)
         self.on = SAME
 
     def see(self, result: RoundResult) -> bool:

@@ -44,6 +44,7 @@ from daemon.job.state.metric_drops import (
 from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE
 from gossipd.quantities import accuracy_scale
+from gossipd.tasks.directions import is_higher_better, without_sign
 from gossipd.tasks.metrics import METRICS, is_larger_better
 from learner.job.plans import has_steady_partners
 from learner.job.settings import Job
@@ -399,15 +400,14 @@ class Collapse:
         if not self._job.trains_script or (self._records and name in METRICS):
             return False
         # Of a script's reports, watch the metric that chooses the best model, and all scores.
-        return name == self._job.training.best_by.removeprefix("-") or bool(self._is_score(name))
+        return name == without_sign(self._job.training.best_by) or bool(self._is_score(name))
 
     def _is_score(self, name: str) -> bool | None:
         """Tell whether larger values of a metric are better, None if its name does not say."""
         best_by = self._job.training.best_by
-        # In `training.best_by`, a leading minus sign says that smaller values are better.
-        if best_by == f"-{name}":
-            return False
-        if name == best_by or name in METRICS:
+        if name == without_sign(best_by):
+            return is_higher_better(best_by)
+        if name in METRICS:
             return is_larger_better(name)
         words = set(re.split(r"[\W_]+", name.lower()))
         if words & LOSS_WORDS:

@@ -82,6 +82,8 @@ def _unknown_combinations(version: int, job: Job) -> list[str]:
     if 16 <= version < 18 and job.training.best_by in METRICS and not job.trains_script:
         # These versions have the setting, but do not compute that metric.
         unknown.append(f"training.best_by={job.training.best_by}")
+    if 16 <= version < 26 and job.training.best_by.startswith("+"):
+        unknown.append(f"training.best_by={job.training.best_by}")
     if version < 13:
         unknown += added_in_13(job)
     elif version <= 17:

@@ -11,6 +11,7 @@ from operator import attrgetter
 from typing import Any
 
 from gossipd.api.metrics import ExchangePlan
+from gossipd.tasks.directions import without_sign
 from learner.protocol.messages import Evaluated, Scores
 
 
@@ -157,11 +158,11 @@ class RoundResult:
 
     def with_halves(self, by: str) -> RoundResult:
         """Return a copy with `choosing` and `reporting` filled in from its evaluation. `by` is the
-        job's `training.best_by`: the name of a metric, which may have a minus sign before it.
+        job's `training.best_by`: the name of a metric, which may have a sign before it.
         """
         if (scores := self.scores) is None:
             return self
-        names = [name for name in ("accuracy", "loss", by.removeprefix("-")) if name in scores.all]
+        names = [name for name in ("accuracy", "loss", without_sign(by)) if name in scores.all]
 
         def metrics_on(part: str) -> dict[str, float | None]:
             """Return the metrics on a part of the records: "all", "choosing" or "reporting"."""

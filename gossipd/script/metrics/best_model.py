@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -22,11 +21,6 @@ from gossipd.script.terminal import say
 
 MAX_NAME_LENGTH = 60  # as for all metrics
 RECORDS = "records"  # the key under which `evaluate` may return its number of records
-# A name with one of these words is probably better if it is lower, so its sign is not guessed.
-MAY_BE_LOWER = re.compile(
-    r"loss|err|perplexity|distance|hausdorff|(?<![a-z])(r?mse|mae|nll|ppl|[wc]er|fid)(?![a-z])",
-    re.IGNORECASE,
-)
 LATER_PERSONAL = (
     "this script has started after round {}, so the best model comes with personal tensors of a"
     " later round"
@@ -55,9 +49,9 @@ def signed_metric(best: object, *, evaluates: bool) -> str:
         raise TypeError(f'best names a metric of evaluate, as in best="accuracy", not {best!r}')
     if not best:
         return ""
-    from gossipd.tasks.metrics import METRICS, is_larger_better
+    from gossipd.tasks.directions import is_higher_better, why_unclear, without_sign
 
-    name = best[1:] if best[0] in "+-" else best
+    name = without_sign(best)
     if not 0 < len(name) <= MAX_NAME_LENGTH or name == RECORDS:
         raise ValueError(f'best={best!r} names no metric; write, for example, best="accuracy"')
     if not evaluates:
@@ -65,13 +59,9 @@ def signed_metric(best: object, *, evaluates: bool) -> str:
             f"best={best!r} needs `evaluate`, a function that returns that metric. A Trainer of"
             " Hugging Face or Lightning needs a validation set"
         )
-    if name != best:
-        return best
-    if name not in (*METRICS, "loss") and MAY_BE_LOWER.search(name):
-        raise ValueError(
-            f'write best="-{name}" if a lower {name} is better, or best="+{name}" if a higher one'
-        )
-    return f"+{name}" if is_larger_better(name) else f"-{name}"
+    if question := why_unclear(best, "best="):
+        raise ValueError(question)
+    return f"+{name}" if is_higher_better(best) else f"-{name}"
 
 
 class Candidates:

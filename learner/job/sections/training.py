@@ -164,8 +164,8 @@ class Training:
         "loss",
         "by which figure on held-out samples the best model is kept, and patience counts: loss,"
         " accuracy, a metric such as auroc or r2 (gossipd manual metrics), or one that the training"
-        " scripts' evaluate returns, such as dice. Of these, larger is better; with a minus sign,"
-        ' as in "-wer", smaller is',
+        " scripts' evaluate returns. A name that gossipd does not know needs a sign:"
+        ' "+reward" if higher is better, "-wer" if lower is',
         since=16,
         continues=True,
     )

@@ -27,7 +27,16 @@ from learner.script.greeting import check_hello
 
 @pytest.mark.parametrize(
     ("best", "signed"),
-    [("", ""), ("accuracy", "+accuracy"), ("loss", "-loss"), ("dice", "+dice"), ("-wer", "-wer")],
+    [
+        ("", ""),
+        ("accuracy", "+accuracy"),
+        ("loss", "-loss"),
+        ("dice", "+dice"),
+        ("val_acc", "+val_acc"),
+        ("brier", "-brier"),
+        ("-wer", "-wer"),
+        ("+reward", "+reward"),
+    ],
 )
 def test_a_metric_gets_its_sign(best, signed):
     assert signed_metric(best, evaluates=True) == signed
@@ -37,6 +46,9 @@ def test_a_metric_gets_its_sign(best, signed):
     ("best", "evaluates", "reason"),
     [
         ("val_loss", True, 'write best="-val_loss" if a lower'),
+        ("cross_entropy", True, 'write best="-cross_entropy" if a lower'),
+        ("reward", True, r'or best="\+reward" if a higher'),
+        ("one_minus_dice", True, "if a lower"),
         ("accuracy", False, "needs `evaluate`"),
         ("-", True, "names no metric"),
         (True, True, "best names a metric"),
@@ -106,7 +118,7 @@ def test_an_earlier_candidate_is_scored_and_loaded_with_its_personal_tensors(
     def evaluate():
         return {"sum": model["w"][0] + model["own"][0], "records": 30}
 
-    running = script(model, evaluate=evaluate, best="sum", personal="own")
+    running = script(model, evaluate=evaluate, best="+sum", personal="own")
     learner.configure()
     learner.round(1, torch.zeros(4))
     learner.ask(Evaluate())
