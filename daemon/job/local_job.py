@@ -55,6 +55,7 @@ from daemon.job.state.spent import would_spend_again
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import checkpoint_dir, saved_runs, why_not_continued
 from daemon.job.training.defaults import Choice, Defaults
+from daemon.job.training.earlier_best import set_ballot_aside
 from daemon.job.training.extension import Extension
 from daemon.job.training.places import Places
 from daemon.job.training.supervisor import Supervisor
@@ -584,5 +585,6 @@ class LocalJob:
         local.status.begin_run()
         self._member_watch.begin_run()
         self.approval_keeper.load()
+        set_ballot_aside(local, self.notices, posted.run)
         self.notices.begin_run(posted.run)
         self.orders.obey()

@@ -109,6 +109,7 @@ class BestFigures(ModelFigures, total=False):
     score: Annotated[float | None, "the figure that chose it, with a sign that makes larger better"]
     by: Annotated[str, "the name of that figure"]
     owners: Annotated[list[str], "only if scripts chose together: whose records the figure is of"]
+    candidates: Annotated[int, "only then: how many joint models this peer has compared"]
     test_loss: Annotated[float | None, "the mean loss on held-out records"]
     accuracy: Annotated[float | None, "on held-out records, 0 to 1"]
 

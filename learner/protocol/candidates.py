@@ -39,6 +39,7 @@ class CandidateScored:
     records: int = 0  # the number of evaluated records; 0 if it is unknown
     counts: tuple[int, ...] = (0,)  # the groups of records: in all, and then in each class
     is_lower_bound: bool = True  # whether `counts` is only estimated from an accuracy
+    why_unwritten: str = ""  # why KeepCandidate has left no file, as on a full disk
 
 
 @dataclass(frozen=True, slots=True)

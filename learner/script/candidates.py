@@ -27,11 +27,15 @@ def path_of(run: Path, sha256: str) -> Path:
     return run / FOLDER / sha256
 
 
+def sha256_of(vector: Tensor) -> str:
+    """Return the name of the file of a model, float32 [d]."""
+    return hashlib.sha256(vector.numpy().data.cast("B")).hexdigest()
+
+
 def write(run: Path, vector: Tensor) -> str:
     """Store a model, float32 [d], and return its SHA-256. Raises LearnerError (disk)."""
-    data = vector.numpy().data.cast("B")
-    sha256 = hashlib.sha256(data).hexdigest()
-    _write_file(path_of(run, sha256), data)
+    sha256 = sha256_of(vector)
+    _write_file(path_of(run, sha256), vector.numpy().data.cast("B"))
     return sha256
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 from torch import Tensor
@@ -36,9 +37,15 @@ def answer(command: CandidateCommand, model: LocalModel, run: Path) -> Candidate
     if isinstance(command, KeepCandidate):
         if not script.is_joint:
             return CandidateScored()
-        sha256 = candidates.write(run, script.x[0])
+        why_unwritten = ""
+        try:
+            sha256 = candidates.write(run, script.x[0])
+        except LearnerError as error:  # the score still counts, and the others have the file
+            sha256 = candidates.sha256_of(script.x[0])
+            why_unwritten = str(error)
         script.keep_personal(command.key, command.kept)
-        return _scored(sha256, script.x[0], model.evaluation, script.best)
+        reply = _scored(sha256, script.x[0], model.evaluation, script.best)
+        return replace(reply, why_unwritten=why_unwritten)
     vector = candidates.read(run, command.sha256, model.layout.dimension)
     if isinstance(command, ChooseCandidate):
         return _export(command, vector, model, run)

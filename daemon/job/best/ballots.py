@@ -12,6 +12,7 @@ Rules kept here:
 - two candidates are compared only by the voters that have scored both, weighted by their records;
 - a candidate is beaten for good only by one that all its scorers have scored. So the best model
   from before an owner was lost stays, and is compared again if that owner returns;
+- a voter that cannot store a candidate still answers for it, and the others hold the file;
 - of equal scores, the earlier candidate wins;
 - the first voter that has all answers gives the verdict, and the others copy it. A verdict for
   which more voters have waited prevails, so one that was given alone binds no group.
@@ -89,7 +90,8 @@ class Ballot(msgspec.Struct, frozen=True):
     - `every`: the rounds between two candidates that keep its evaluations within their time;
     - `first_round`, `last_round`: the latest rounds in which it was present without a gap;
     - `has_ended`: whether it has done its rounds, and offered its final model;
-    - `verdict`: the verdict, once it holds that model.
+    - `verdict`: the verdict, once it holds that model, or has failed to store it;
+    - `closed`: how many of its entries it has seen closed.
     """
 
     by: Annotated[str, msgspec.Meta(pattern=r"\A[+-].", max_length=1 + MAX_NAME_LENGTH)]
@@ -101,6 +103,7 @@ class Ballot(msgspec.Struct, frozen=True):
     last_round: int = 0
     has_ended: bool = False
     verdict: Verdict | None = None
+    closed: int = 0
 
     def entry_at(self, place: Place) -> Entry | None:
         return next((entry for entry in self.entries if entry.place == place), None)
@@ -179,6 +182,14 @@ class Tally:
         """The rounds between two candidates, which the slowest evaluation decides."""
         return max((self.ballots[voter].every for voter in self.undecided), default=1)
 
+    def may_come(self, place: Place) -> bool:
+        """Whether an undecided voter has yet to reach a place, and so may still offer its model."""
+        ballots = (self.ballots[voter] for voter in self.undecided)
+        return any(
+            not ballot.has_ended and (place.is_final or ballot.last_round < place.round)
+            for ballot in ballots
+        )
+
     def is_closed(self, candidate: Candidate) -> bool:
         return self.undecided <= candidate.answers.keys()
 
@@ -249,6 +260,11 @@ class Tally:
             return None
         best = self.best()
         return None if best is None else self.as_verdict(best, voters=voters)
+
+    def copy_of(self, candidate: Candidate) -> Entry:
+        """Return an entry with the candidate's file."""
+        entries = (ballot.entry_at(candidate.place) for ballot in self.ballots.values())
+        return next(entry for entry in entries if entry and entry.sha256 == candidate.sha256)
 
     def donors(self, sha256: str) -> list[str]:
         """List the live voters that hold a file."""

@@ -8,6 +8,7 @@ Rules kept here:
 - the best model so far is exported at once, so it is there after a stop or a crash too;
 - a script finishes only when all voters have the verdict's file, because its daemon may end with
   it. That wait ends if nothing happens for QUIET_S;
+- a peer that cannot store a file answers without it, so a full disk makes no other voter wait;
 - a failure of the choice is reported, and never ends the training.
 """
 
@@ -19,7 +20,16 @@ from pathlib import Path
 
 import trio
 
-from daemon.job.best.ballots import BALLOT, Ballot, Candidate, Place, Tally, Verdict, rounds_between
+from daemon.job.best.ballots import (
+    BALLOT,
+    Ballot,
+    Candidate,
+    Entry,
+    Place,
+    Tally,
+    Verdict,
+    rounds_between,
+)
 from daemon.job.best.candidate_files import CandidateFiles
 from daemon.job.best.own_ballot import OwnBallot
 from daemon.job.best.wording import figures_of, last_lines
@@ -87,6 +97,7 @@ class JointChoice:
         self._cost_s = 0.0  # of the last candidate, with the scoring of fetched ones since
         self._has_score = False  # whether the script's last evaluation gave a score
         self._rescored: set[Place] = set()  # the candidates that were scored from their files
+        self._unstored: dict[str, float] = {}  # when each fetched file could not be written
         self._said: set[str] = set()
         self._show()
 
@@ -142,8 +153,8 @@ class JointChoice:
             # A round that is repeated after a restart keeps its first model, which may be the best.
             if self._ballot.entry_at(Place(result.round)) is None:
                 await self._offer(Place(result.round))
-            # A peer without a joint model, or without room for its file, counts as absent.
-            # Otherwise it would take every candidate from the others.
+            # A peer without a joint model counts as absent. Otherwise it would take every
+            # candidate from the others.
             has_offered = self._ballot.entry_at(Place(result.round)) is not None
             self._own.note_presence(completed, span=result.span if has_offered else 0)
             cost_s = self._cost_s + evaluation.seconds + trio.current_time() - began
@@ -228,13 +239,17 @@ class JointChoice:
                 await trio.sleep(RETRY_S)
 
     async def _fetch_any(self, lacking: list[str], tally: Tally) -> bool:
-        try:
-            for sha256 in lacking:
+        """Returns whether a file has arrived, even if it could not be stored."""
+        for sha256 in lacking:
+            if trio.current_time() < self._unstored.get(sha256, -math.inf) + QUIET_S:
+                continue  # each attempt costs a download
+            try:
                 if await self._files.fetch(sha256, tally.donors(sha256)):
                     return True
-        except OSError as error:
-            self._report_failure(error)
-            await trio.sleep(QUIET_S)  # each attempt costs a download
+            except OSError as error:
+                self._report_failure(error)
+                self._unstored[sha256] = trio.current_time()
+                return True
         return False
 
     async def provide(self, stream: str) -> Blob:
@@ -279,29 +294,50 @@ class JointChoice:
 
     async def _advance(self) -> None:
         """Score the files that have arrived, export the best model, and drop the beaten ones."""
-        for candidate in self._unanswered(self._tally()):
+        tally = self._tally()
+        for candidate in self._unanswered(tally):
             if self._files.has(candidate.sha256):
                 await self._score(candidate)
+            elif candidate.sha256 in self._unstored and self._lacks_answer(candidate):
+                self._abstain(tally.copy_of(candidate))
         tally = self._tally()
         verdict = tally.verdict() if self._ballot.has_ended else None
         if verdict is not None:
-            if self._files.has(verdict.sha256) and await self._export(verdict):
-                self._own.change(verdict=verdict)
+            await self._accept(verdict)
         elif self._ballot.verdict is None and (best := tally.best()) is not None:
             await self._export_own_copy(best, tally)
         self._drop_beaten()
+        self._show_candidates()
         self._own.publish()
         self._show()
         if self._own.warning:
             await self._say_once(self._own.warning)
 
+    def _abstain(self, copy: Entry) -> None:
+        """Answer without a score for a candidate whose file this peer cannot store."""
+        unscored = CandidateScored(copy.sha256, copy.sketch, why_unwritten="no room")
+        self._own.enter(copy.place, unscored)
+
+    async def _accept(self, verdict: Verdict) -> None:
+        """Confirm the verdict once its model is exported, or cannot be stored here."""
+        is_exported = self._files.has(verdict.sha256) and await self._export(verdict)
+        if not is_exported:
+            if verdict.sha256 not in self._unstored:
+                return
+            if self._local.progress.results.best is not None:
+                self._remove_export()  # an earlier choice must not pass for the verdict
+        self._own.change(verdict=verdict)
+
     async def _offer(self, place: Place) -> None:
-        kept = tuple(entry.place.key for entry in self._ballot.entries if entry.is_held)
+        # This peer may get a candidate that it could not store from another voter later.
+        kept = tuple(entry.place.key for entry in self._ballot.entries)
         try:
             scored, _ = await self._learner.call(KeepCandidate(place.key, kept), CandidateScored)
         except LearnerFailed as error:
             self._report_failure(error)
             return
+        if scored.why_unwritten:
+            self._report_failure(scored.why_unwritten.replace(scored.sha256, "…"))
         if scored.sha256:
             self._has_score = self._own.enter(place, scored)
 
@@ -345,9 +381,11 @@ class JointChoice:
             self._report_failure(error)
             if error.kind == "checkpoint":  # the file is damaged, so fetch it again
                 self._files.delete(verdict.sha256)
+            elif error.kind == "disk":
+                self._unstored[verdict.sha256] = trio.current_time()
             return False
         self._exported = verdict
-        show_best(self._local, figures_of(command, self._ballot.by, self._run))
+        show_best(self._local, figures_of(command, self._ballot, self._run))
         return True
 
     def _drop_beaten(self) -> None:
@@ -360,7 +398,10 @@ class JointChoice:
             for entry in ballot.entries
             if entry.is_held and voter != self._me
         }
-        self._own.let_go(tally.skipped, still_needed=held_elsewhere)
+        # The score of a model that this peer could not store waits for a slower voter's file.
+        awaited = {entry.place for entry in self._ballot.entries if not entry.was_closed}
+        still_needed = held_elsewhere | set(filter(tally.may_come, awaited - tally.skipped))
+        self._own.let_go(tally.skipped, still_needed=still_needed)
         held = [entry for entry in self._ballot.entries if entry.is_held]
         judge = self._tally(awaited=set() if len(held) > MAX_HELD else None)
         closed = {candidate.place for candidate in judge.candidates if judge.is_closed(candidate)}
@@ -378,7 +419,7 @@ class JointChoice:
         # A verdict that was given alone may still be overruled, so its rivals stay until then.
         if self._ballot.verdict is not None and not tally.undecided:
             dropped = {entry.place for entry in held}
-        self._own.let_go(dropped, still_needed=held_elsewhere)
+        self._own.let_go(dropped, still_needed=still_needed)
         if dropped or self._ballot.held_files() != held_before:
             exported = () if self._exported is None else (self._exported.sha256,)
             self._own.publish()  # first, so that no crash leaves a ballot with deleted files
@@ -390,16 +431,26 @@ class JointChoice:
         """Tell the schedule of evaluations and `training.patience` how the choice stands."""
         joint = None
         if self._own.value is not None:
-            best_round = (
-                self._closed_round if self._exported is None else self._exported.place.round
-            )
-            joint = JointBest(self._tally().every, stale_rounds=self._closed_round - best_round)
+            tally = self._tally()
+            best = tally.best() or self._exported
+            best_round = self._closed_round if best is None else best.place.round
+            joint = JointBest(tally.every, stale_rounds=self._closed_round - best_round)
         self._local.progress.results.joint_best = joint
+
+    def _show_candidates(self) -> None:
+        """Renew the number of candidates, which also grows while the best model stays."""
+        best = self._local.progress.results.best
+        closed = self._ballot.closed
+        if self._exported is not None and best is not None and best["candidates"] != closed:
+            show_best(self._local, best | {"candidates": closed})
 
     def _forget_best(self) -> None:
         """Delete a best model that was chosen in another way."""
-        self._exported = None
         self._files.keep_only(())
+        self._remove_export()
+
+    def _remove_export(self) -> None:
+        self._exported = None
         for path in (self._folder / FILE, self._folder / FOLDER / CHOSEN):
             with contextlib.suppress(OSError):  # the next choice replaces it
                 remove(path)
@@ -412,7 +463,7 @@ class JointChoice:
             self._local.report("train.warning", {"kind": "best", "round": number, "reason": text})
             await self._learner.call(TellScript("say", text), ScriptTold)
 
-    def _report_failure(self, error: Exception) -> None:
+    def _report_failure(self, error: Exception | str) -> None:
         reason = f"a candidate for the best model: {error}"
         if reason not in self._said:
             self._said.add(reason)

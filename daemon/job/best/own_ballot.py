@@ -71,7 +71,7 @@ class OwnBallot:
         self._notices.publish(BALLOT, shown, run=self._run, at_once=True)
 
     def enter(self, place: Place, scored: CandidateScored) -> bool:
-        """Add the answer for a candidate that this peer holds. Returns whether it has a score."""
+        """Add the answer for a candidate. Returns whether it has a score."""
         assert self.value is not None
         entries = [entry for entry in self.value.entries if entry.place != place]
         score = scored.score if scored.score is not None and self._may_show(scored) else None
@@ -80,7 +80,8 @@ class OwnBallot:
             entries = [replace(entry, score=None) for entry in entries]
         earlier = self.value.entry_at(place)
         was_closed = earlier is not None and earlier.was_closed
-        entries.append(Entry(place, scored.sha256, scored.sketch, score, was_closed=was_closed))
+        is_held = not scored.why_unwritten
+        entries.append(Entry(place, scored.sha256, scored.sketch, score, is_held, was_closed))
         entries.sort(key=lambda entry: (entry.is_held, entry.place))
         self.change(records=records, entries=tuple(entries[-MAX_ENTRIES:]))
         return score is not None
@@ -95,11 +96,12 @@ class OwnBallot:
 
     def note_closed(self, places: Container[Place]) -> None:
         assert self.value is not None
-        entries = (
-            replace(entry, was_closed=True) if entry.place in places else entry
-            for entry in self.value.entries
+        before = self.value.entries
+        entries = tuple(
+            replace(entry, was_closed=True) if entry.place in places else entry for entry in before
         )
-        self.change(entries=tuple(entries))
+        newly_closed = sum(entry.place in places and not entry.was_closed for entry in before)
+        self.change(entries=entries, closed=self.value.closed + newly_closed)
 
     def let_go(self, dropped: Container[Place], *, still_needed: Container[Place]) -> None:
         """Stop holding the `dropped` candidates. Keep the scores that are `still_needed`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import cast
 
-from daemon.job.best.ballots import Tally
+from daemon.job.best.ballots import Ballot, Tally
 from daemon.job.best.candidate_files import BEST_SINCE
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job_commands import text_with_job
@@ -19,19 +19,24 @@ NOT_RECEIVED = (
     "the others have chosen the model of round {}, but none has given it to this peer. Export it at"
     " a partner"
 )
+NO_ROOM = (
+    "the owners have chosen the model of round {}, but this peer cannot store it. Free some disk"
+    " space, or export it at a partner: gossipctl model export --best FILE"
+)
 
 
-def figures_of(chosen: ChooseCandidate, by: str, run: str) -> BestFigures:
-    """Describe the best model for the status. `by` is its metric with the sign."""
+def figures_of(chosen: ChooseCandidate, ballot: Ballot, run: str) -> BestFigures:
+    """Describe the best model for the status. `ballot` is this peer's."""
     name = chosen.metric
     figures = model_figures(chosen.round, {name: chosen.score}, chosen_on=SAME)
     text = f"{title_of(name)} {shown(name, chosen.score)} on the records of"
     return cast("BestFigures", figures) | {
         "text": f"{text} {', '.join(chosen.owners)}; {TOO_GOOD}",
         "run": run,
-        "score": chosen.score if by.startswith("+") else -chosen.score,
+        "score": chosen.score if ballot.by.startswith("+") else -chosen.score,
         "by": name,
         "owners": list(chosen.owners),
+        "candidates": ballot.closed,
         "test_loss": chosen.score if name == "loss" else None,
         "accuracy": chosen.score if name == "accuracy" else None,
     }
@@ -45,6 +50,8 @@ def last_lines(local: LocalPeer, tally: Tally, *, has_file: bool) -> list[str]:
     lines = []
     if verdict is not None and verdict != tally.ballots[me].verdict:
         lines.append(NOT_RECEIVED.format(verdict.place.round))
+    elif verdict is not None and not has_file:
+        lines.append(NO_ROOM.format(verdict.place.round))
     if not has_file or (best := local.progress.results.best) is None:
         return lines or [NONE_CHOSEN]
     line = (

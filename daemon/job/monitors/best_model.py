@@ -26,7 +26,7 @@ from daemon.job.monitors.choice import Choice
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
-from daemon.job.state.run_table import outcome_of
+from daemon.job.state.run_table import best_key, outcome_of
 from gossipd.api.metrics import BestFigures
 from gossipd.system import files
 from learner.metadata.model_figures import SAME, Figures, model_figures
@@ -158,7 +158,13 @@ def show_best(local: LocalPeer, best: BestFigures | None) -> None:
     """Put the metrics of the model in FILE into the status and the store; None for no model."""
     local.progress.results.best = best
     stored = {} if best is None else {**best, "fingerprint": local.progress.data.fingerprint}
-    local.remember({STORED: json.dumps(stored)})
+    store_best(local, stored)
+
+
+def store_best(local: LocalPeer, stored: dict[str, Any]) -> None:
+    """Store the metrics as the newest best model's, and for the table of runs."""
+    text = json.dumps(stored)
+    local.remember({STORED: text, best_key(local.progress.run): text})
 
 
 def _from_old_format(stored: dict[str, Any]) -> BestFigures:

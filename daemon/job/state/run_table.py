@@ -1,10 +1,11 @@
 """Stores the table of the runs that scripts have trained at this peer in one job.
 
 Each row is one run, such as one fold. A run usually has one version, but an unfinished run can go
-on under later ones. The store has four kinds of entries for this:
+on under later ones. The store has five kinds of entries for this:
 - the list of all `Row`s. Rows are only appended, so a run's number stays;
 - the job of each version, under its id;
 - the revisions of the algorithm with which each version has trained here, under its id;
+- the metrics of each version's best model, under its id;
 - each ended run's `Outcome`, under the id of its first version.
 
 All commands, API methods and pages read these entries, which outlive the run's checkpoints.
@@ -212,6 +213,11 @@ def read_revisions(store: Readable, version: str) -> list[str]:
         return msgspec.json.decode(text, type=list[str])
     is_of_earlier_release = bool(store.get(job_key(version)))
     return [UNKNOWN_REVISION] if is_of_earlier_release else []
+
+
+def best_key(version: str) -> str:
+    """Return the store's key for the `BestFigures` of a version."""
+    return f"record best {version}"
 
 
 def outcome_key(version: str) -> str:

@@ -52,6 +52,7 @@ from daemon.job.training.bootstrap import (
 )
 from daemon.job.training.configuration import Start
 from daemon.job.training.defaults import Choice, choice_of, has_plan
+from daemon.job.training.earlier_best import take_over_best
 from daemon.job.training.failed_epsilon import mark_if_new
 from daemon.job.training.loop import Loop
 from gossipd.system.files import is_disk_full, write_whole
@@ -162,6 +163,7 @@ class Run:
         self._on_model_loaded()
         self.ledger = Ledger(local, watched, run=run, job=job, owner=start.owner)
         self._owners = RunOwners(local, notices, job)
+        take_over_best(local, notices, start)
         self._joint_choice = JointChoice(
             local, watched, notices, posted=start.posted, configured=configured, folder=start.folder
         )

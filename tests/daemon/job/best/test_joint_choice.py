@@ -27,6 +27,8 @@ class Voter:
         self.published = None
         self.is_live = True
         self.is_joint = True
+        self.has_room = True
+        self.best_round = 0  # the loss is the distance from it
         self.voters = {} if voters is None else voters
         self.voters[name] = self
         self.progress = SimpleNamespace(
@@ -34,6 +36,7 @@ class Voter:
             results=Results(),
             data=SimpleNamespace(fingerprint=""),
             withdrawals={},
+            run="run",
         )
         local = SimpleNamespace(
             overlay=SimpleNamespace(my_id=name),
@@ -44,6 +47,7 @@ class Voter:
             store={},
             remember=lambda values: None,
             name_of=str,
+            report=lambda kind, data: None,
         )
         self.choice = JointChoice(
             local,
@@ -91,10 +95,13 @@ class Voter:
         if not self.is_joint:
             return CandidateScored(), b""
         sha256 = hashlib.sha256(command.key.encode()).hexdigest()
-        (self.folder / FOLDER).mkdir(exist_ok=True)
-        (self.folder / FOLDER / sha256).touch()
-        loss = float(self.progress.position.round)
-        return CandidateScored(sha256, (loss,) * 4, loss, 50, (50,), False), b""
+        if self.has_room:
+            (self.folder / FOLDER).mkdir(exist_ok=True)
+            (self.folder / FOLDER / sha256).touch()
+        number = float(self.progress.position.round)
+        loss = abs(number - self.best_round)
+        problem = "" if self.has_room else "the disk is full"
+        return CandidateScored(sha256, (number,) * 4, loss, 50, (50,), False, problem), b""
 
     def publish(self, topic, value, **options):
         self.published = value
@@ -153,6 +160,50 @@ async def test_a_voter_without_joint_models_takes_no_candidate_from_the_others(t
         await bob.train(number)
         await ann.train(number)
     assert (ann.held, bob.fetches) == ([1, 2], [1])
+
+
+@pytest.mark.parametrize("full", [0, 1])
+async def test_the_scores_of_a_voter_with_a_full_disk_still_count(tmp_path, full):
+    voters = [*voters_of(tmp_path, "ab")]
+    for number in range(1, 15):
+        voters[full].has_room = number < 3
+        for voter in voters:
+            voter.best_round = 11
+            await voter.train(number)
+    healthy = voters[1 - full]
+    best = healthy.progress.results.best
+    assert (best["round"], best["owners"]) == (11, ["a", "b"])
+    assert len(healthy.held) <= 2
+    assert len(voters[full].published.entries) <= 4
+    assert [voter.fetches for voter in voters] == [[], []]
+    # Its own best file is old, which must not use up its patience.
+    assert voters[full].progress.results.joint_best.stale_rounds <= 3
+
+
+async def test_a_voter_answers_for_a_file_that_it_cannot_store(tmp_path):
+    ann, bob = voters_of(tmp_path, "ab")
+    await ann.train(2)
+    await bob.skip(3)
+
+    async def fetch(sha256, donors):
+        raise OSError("the disk is full")
+
+    bob.choice._files.fetch = fetch
+    tally = bob.choice._tally()
+    await bob.choice._fetch_any(bob.choice._wanted(tally), tally)
+    assert ann.progress.results.best is None
+    await bob.skip(4)
+    await ann.skip(3)
+    assert ann.progress.results.best["owners"] == ["a"]
+
+
+async def test_the_candidates_are_counted_while_the_best_model_stays(tmp_path):
+    voter = Voter(tmp_path)
+    for number in (1, 2, 3):
+        await voter.train(number)
+    await voter.skip(4)
+    best = voter.progress.results.best
+    assert (best["round"], best["candidates"]) == (1, 3)
 
 
 async def test_a_replayed_exchange_does_not_make_candidates_rarer(tmp_path):
