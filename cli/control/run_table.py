@@ -16,7 +16,7 @@ from cli.tables import moment, number, table
 from gossipd.tasks.metrics import METRICS
 
 if TYPE_CHECKING:
-    from gossipd.api.runs import DescribedRun
+    from gossipd.api.runs import DescribedRun, RunBest
 
 TRAIN_LOSS = "train_loss"
 # gossipd computes many metrics from a script's outputs. The table has room only for these.
@@ -24,6 +24,7 @@ MAIN_METRICS = ("auroc", "r2", "c_index")
 WARNING_SIGN = "*"  # after the state of a run that has warnings
 EARLIER = "~"  # before a metric whose value is from an earlier round than the last
 EARLIER_NOTE = f"{EARLIER} the script has not reported this metric for the last round"
+BEST_NOTE = "the best score is the owners' mean, and too good, because it has chosen the model"
 MAX_NOTES = 5  # the most notes on incomplete runs
 MAX_NAMES = 5  # the most names of owners in a cell
 
@@ -65,8 +66,23 @@ def _table(runs: Sequence[DescribedRun]) -> str:
     for name in main_metrics({name: None for run in runs for name in run.get("mean_metrics", ())}):
         means = [number(run.get("mean_metrics", {}).get(name)) for run in runs]
         columns.append((f"mean {name}", means))
+    columns += _best_columns([run.get("best") for run in runs])
     cells = list(zip(*(values for _, values in columns), strict=True))
     return table([title for title, _ in columns], cells)
+
+
+def _best_columns(models: Sequence[RunBest | None]) -> list[tuple[str, Sequence[Any]]]:
+    """Return the columns on the models that the owners have chosen; none if no run has one."""
+    if not any(models):
+        return []
+    columns: list[tuple[str, Sequence[Any]]] = [
+        ("BEST ROUND", [best and best["round"] for best in models]),
+        ("CANDIDATES", [best and best["candidates"] for best in models]),
+    ]
+    for name in dict.fromkeys(best["metric"] for best in models if best):
+        scores = [best["score"] if best and best["metric"] == name else None for best in models]
+        columns.append((f"best {name}", [number(score) for score in scores]))
+    return columns
 
 
 def _state(run: DescribedRun) -> str:
@@ -112,6 +128,13 @@ def incomplete_note(run: DescribedRun) -> str:
     return note
 
 
+def best_in_words(best: RunBest) -> str:
+    """Say which model the owners have chosen, by which score, and among how many."""
+    text = f"round {best['round']}, with {best['metric']} {number(best['score'])}"
+    text += f" on the records of {', '.join(best['owners'])}"
+    return f"{text} (candidates: {best['candidates']})" if best["candidates"] else text
+
+
 def owner_table(run: DescribedRun) -> str:
     """Format `gossipctl job runs RUN`: each owner's contribution, and the scores that it shares."""
     if not (owners := run.get("owners")):
@@ -126,6 +149,9 @@ def owner_table(run: DescribedRun) -> str:
     if means := run["mean_metrics"]:
         rows.append(["mean", None, None, None, *(number(means.get(name)) for name in names)])
     notes = [f"final model: {run['model_sha256']}"]
+    if best := run.get("best"):
+        command = f"gossipctl model export --best FILE {run['row']}"
+        notes.append(printable(f"best model: {best_in_words(best)}; {command}"))
     if run["missing"]:
         notes.append(printable(incomplete_note(run)))
     if not all(owner["metrics"] for owner in owners):
@@ -161,6 +187,8 @@ def _notes(runs: Sequence[DescribedRun]) -> list[str]:
     for warning in dict.fromkeys(warning for run in runs for warning in run["warnings"]):
         rows = ", ".join(str(run["row"]) for run in runs if warning in run["warnings"])
         notes.append(printable(f"{WARNING_SIGN} run {rows}: {warning}"))
+    if any(run.get("best") for run in runs):
+        notes.append(BEST_NOTE)
     if any(run.get("earlier_metrics") for run in runs):
         notes.append(EARLIER_NOTE)
     incomplete = [run for run in runs if run.get("missing")]
@@ -169,4 +197,7 @@ def _notes(runs: Sequence[DescribedRun]) -> list[str]:
         notes.append("owners: gossipctl job runs RUN")
     notes.append("curves: gossipctl metrics RUN RUN --plot FILE.png")
     notes.append("model:  gossipctl model export FILE RUN")
+    if any(run.get("best") for run in runs):
+        notes[-1] += " (the last one)"
+        notes.append("best:   gossipctl model export --best FILE RUN")
     return notes

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from daemon.job.local_job import LocalJob
+from daemon.job.monitors.best_model import FILE as BEST_FILE
 from daemon.job.monitors.pace import REMEMBERED_ROUNDS
 from daemon.job.monitors.status_metrics import final_metrics, has_evaluation, newest_metrics
 from daemon.job.posting.posted_job import PostedJob
@@ -31,6 +32,7 @@ from daemon.job.state.run_table import (
     Outcome,
     Readable,
     Row,
+    best_key,
     encoded,
     is_in_table,
     job_key,
@@ -44,7 +46,8 @@ from daemon.job.state.run_table import (
 from daemon.job.training.checkpoint_folders import checkpoint_dir, saved_runs
 from daemon.results.run_history import ENDS, stored_history
 from daemon.storage.job_store import JobStore
-from gossipd.api.runs import DescribedRun, RunOwner
+from gossipd.api.metrics import BestFigures
+from gossipd.api.runs import DescribedRun, RunBest, RunOwner
 from gossipd.script.runs.credentials import without_credentials
 from learner.job.algorithms import UNKNOWN_REVISION, settled_revision
 from learner.job.settings import Job
@@ -283,6 +286,7 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
         "is_complete": None,
         "missing": "",
         "last_complete_round": None,
+        "best": _best_model(job, version),
         "mean_metrics": {},
         "algorithm_revision": run.revision,
     }
@@ -298,6 +302,28 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
             entry["at"] = stored["at"]
             entry["round"] = stored["round"]
     return entry
+
+
+def _best_model(job: LocalJob, version: str) -> RunBest | None:
+    """Describe the model that the owners have chosen together; None if there is none."""
+    store = job.local.store
+    best: BestFigures | None
+    if version == job.run and job.local.progress.is_ready:  # a full disk may have stored nothing
+        best = job.local.progress.results.best
+    elif text := store.get(best_key(version)):
+        best = json.loads(text)
+    else:  # earlier releases have it only in the history
+        best = stored_history(store, version).get("best")
+    if not best or "owners" not in best or (score := best["figures"].get(best["by"])) is None:
+        return None
+    return {
+        "round": best["round"],
+        "metric": best["by"],
+        "score": score,
+        "owners": best["owners"],
+        "candidates": best.get("candidates"),
+        "has_model": (checkpoint_dir(job.config.data_dir, version) / BEST_FILE).is_file(),
+    }
 
 
 def _add_outcome(entry: DescribedRun, outcome: Outcome, *, me: str) -> None:

@@ -19,6 +19,17 @@ class RunOwner(TypedDict):
     records: Annotated[int, "the held-out records behind these; 0 if unknown"]
 
 
+class RunBest(TypedDict):
+    """The model that the owners of a run have chosen by their scripts' `best`."""
+
+    round: Annotated[int, "the rounds that have trained it"]
+    metric: Annotated[str, "the name of the metric that chose it"]
+    score: Annotated[float, "the owners' mean of that metric, weighted by their records"]
+    owners: Annotated[list[str], "the names of those whose scores are in that mean"]
+    candidates: Annotated[int | None, "how many joint models this peer has compared; if known"]
+    has_model: Annotated[bool, "whether it is stored here"]
+
+
 class ScriptRun(TypedDict, total=False):
     """What only the runs of training scripts have, while the job is one for scripts."""
 
@@ -49,6 +60,7 @@ class ScriptRun(TypedDict, total=False):
     last_complete_round: Annotated[
         int | None, "of the kept model that all owners have trained, if one was missing afterwards"
     ]
+    best: Annotated[RunBest | None, "its best model so far; null if the owners have chosen none"]
     mean_metrics: Annotated[
         dict[str, float],
         "each score's mean over the owners that show it and this peer, by their held-out records",

@@ -55,9 +55,9 @@ class Downloads:
         """Make a file in `folder`, and return it with what the owner should know of it.
 
         `query` may name the `job` and a `run`, with the `label` by which the page calls it, and may
-        ask for the `last_complete` model. For predictions it has the `upload`, and may have the
-        FLAGS, a `sheet`, and codes for `missing` values, separated by semicolons. Raises
-        NotAdmitted, NoUpload."""
+        ask for the `best` or the `last_complete` model. For predictions it has the `upload`, and
+        may have the FLAGS, a `sheet`, and codes for `missing` values, separated by semicolons.
+        Raises NotAdmitted, NoUpload."""
         if kind not in NAMES or "\0" in "".join(query.values()):
             raise NotAdmitted(404, f"the downloads are {', '.join(NAMES)}\n")
         file = folder / NAMES[kind]
@@ -78,6 +78,9 @@ class Downloads:
         if query.get("last_complete") == "true":
             flags.append("--last-complete")
             file = file.with_stem(f"{file.stem}-last-complete")
+        elif query.get("best") == "true":
+            flags.append("--best")
+            file = file.with_stem(f"{file.stem}-best")
         model = file if kind == "model" else folder / NAMES["model"]
         await self._run(job, folder, "model", "export", *flags, str(model), *runs)
         if kind == "model":

@@ -26,6 +26,7 @@ from gossipd_study.report.opening import opening
 from gossipd_study.report.privacy import privacy, sent
 from gossipd_study.report.records import evaluation, records
 from gossipd_study.report.results import charts, results, sites
+from gossipd_study.report.script_run import script_run
 from gossipd_study.report.signatures import who_signed
 
 NO_TRAINING = (
@@ -47,6 +48,7 @@ def report(facts: Facts, now: float) -> Document:
         results_by_site = sites(facts)
     sections = [
         Section("Question and answer", opening(facts)),
+        Section("Metrics and config", script_run(facts)),
         Section("Sites and records", _sites_and_records(facts)),
         *study.findings(answer, local_results),
         Section("All sites", results_by_site),

@@ -109,7 +109,8 @@ def _last_model(facts: Facts) -> list[Block]:
 def _best_model(facts: Facts) -> list[Block]:
     """Show the figures of the best round's model, unless that is the last one."""
     best = facts.status.get("best") or facts.record.get("best")
-    if not best or best["round"] == facts.last_round:
+    is_shown_above = bool(facts.described.get("best"))  # by `script_run`
+    if not best or best["round"] == facts.last_round or is_shown_above:
         return []
     text = f"Best: the joint model after round {best['round']}"
     # "other records": one part of the held-out records chose it, and another gave its figures.

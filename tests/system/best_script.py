@@ -55,6 +55,7 @@ def main(owner):
             os.kill(order["pid"], signal.SIGKILL)
             os.kill(os.getpid(), signal.SIGKILL)
         while Path(f"hold-{peer.round}").exists():
+            Path(f"held-{owner}").touch()
             time.sleep(0.05)
         model.w.data -= 1
         model.noise.data += torch.randn(50)

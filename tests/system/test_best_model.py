@@ -134,6 +134,44 @@ def test_a_late_joiner_scores_the_earlier_best_model_and_counts_after_its_loss(o
     assert owners.exported("alice")[1]["figures"]["loss"] == pytest.approx(pooled_loss(-11))
 
 
+def test_the_best_model_survives_a_change_of_the_job(owners):
+    (hold := owners.folder / "hold-12").touch()
+    training = "rounds = 16\nevaluate_every = 1\nmin_peers = 2"
+    owners.found(training, partners=["bob"])
+    alice = owners.peers["alice"]
+    wait_until(lambda: alice.call("train.status")["round"] == 11, LIMIT_S, "round 11")
+    changed = alice.call("job.submit", toml=JOB.format("", f"{training}\npatience = 50"))
+    bob = owners.peers["bob"]
+    wait_until(lambda: bob.call("job.show")["run"] == changed["run"], LIMIT_S, "the new version")
+    hold.unlink()
+    for name in ("alice", "bob"):
+        loaded = owners.loaded(name)
+        assert (loaded["round"], loaded["owners"], loaded["own_steps"]) == (7, ["alice", "bob"], 7)
+    assert owners.exported("alice") == owners.exported("bob")
+    (run,) = alice.call("job.runs")["runs"]
+    assert (run["best"]["round"], run["best"]["has_model"]) == (7, True)
+    assert run["best"]["candidates"] >= 16
+
+
+def test_an_owner_that_cannot_store_candidates_delays_no_other_owner(owners):
+    (hold := owners.folder / "hold-4").touch()
+    owners.found("rounds = 12\nmin_peers = 2\nevaluate_every = 1", partners=["bob"])
+    alice, bob = owners.peers.values()
+    wait_until(lambda: (owners.folder / "held-bob").exists(), LIMIT_S, "round 4")
+    assert bob.call("train.status")["best"] is not None
+    (candidates,) = owners.folder.glob("bob/checkpoints/*/candidates")
+    candidates.rename(owners.folder / "moved")
+    candidates.write_bytes(b"")  # nothing can be written below a file
+    hold.unlink()
+    wait_until(lambda: any("round" in line for line in owners.lines("alice")), 60, "alice's end")
+    assert (owners.loaded("alice")["round"], owners.loaded("alice")["owners"]) == (
+        7,
+        ["alice", "bob"],
+    )
+    assert alice.call("job.runs")["runs"][0]["best"]["round"] == 7
+    assert bob.call("train.status")["best"] is None  # and not its outdated choice
+
+
 def test_a_plan_with_long_turns_keeps_the_choice_and_shared_integers(owners):
     plan = "plan = {bits = 4, rounds = 3, overlap = 1}"
     owners.found("rounds = 30\nmin_peers = 3\nevaluate_every = 5", top=plan)

@@ -1,6 +1,8 @@
 """The page of a job for scripts, in a real browser."""
 
+import html
 import json
+import re
 import subprocess
 from contextlib import contextmanager
 
@@ -20,6 +22,17 @@ training = {{rounds = {ROUNDS}, local_steps = 2, evaluate_every = 1, min_peers =
 """
 MARKUP = "<img src=x>"
 LINES = "window.Bokeh?.documents?.at(-1)?.roots()[0].renderers[0].data_source.data"
+RINGS = LINES.replace("renderers[0]", "renderers[2]")
+PEAK = f"""
+import numpy as np, gossipd
+config = gossipd.config(peak=0)
+model = {{"w": np.zeros(1, np.float32)}}
+evaluate = lambda: {{"{MARKUP}": 50 - abs(model["w"][0] - config["peak"]), "records": 20}}
+peer = gossipd.attach(model, evaluate=evaluate, best="+{MARKUP}")
+while not peer.finished:
+    model["w"] += 1
+    peer.step()
+"""
 LABELS = "async ([ticks, unit]) => (await import('./plots.js')).tickLabels(ticks, unit)"
 NOON_MS = 1_798_804_800_000
 AXES = [
@@ -151,4 +164,48 @@ def test_an_engineer_compares_three_runs_and_downloads_one(network, capfd):
         assert window.count(".run-cards button") == 0
         assert window.page.evaluate("document.documentElement.scrollWidth <= innerWidth")
         picture(window, "runs-phone")
+        assert window.complaints == []
+
+
+def test_an_engineer_finds_the_best_model_in_the_table_on_the_curve_and_in_the_report(network):
+    folder = network.folder
+    (folder / "job.toml").write_text(JOB)
+    (folder / "peak.py").write_text(PEAK)
+    alice = network.start("alice")
+    for peak in (8, 14):
+        flags = ["--data-dir=alice", "--job=job.toml", f"--set=peak={peak}", "peak.py"]
+        subprocess.run([*module_command("cli.gossipd"), "run", *flags], cwd=folder, check=True)
+    command = [*module_command("cli.gossipctl"), "--data-dir=alice", "job", "runs"]
+    lines = subprocess.check_output(command, cwd=folder, text=True).splitlines()
+    assert lines[0].split()[-6:] == ["BEST", "ROUND", "CANDIDATES", "best", *MARKUP.split()]
+    assert [line.split()[-3:] for line in lines[1:3]] == [["4", "13", "50"], ["7", "13", "50"]]
+    assert "gossipctl model export --best FILE RUN" in lines[-1]
+    with browser() as chromium:
+        window = chromium.open(alice.call("dashboard.open")["url"])
+        page = window.page
+        window.wait(f"{RINGS}?.x.length === 2")
+        assert page.evaluate(f"[[...{RINGS}.x], [...{RINGS}.y]]") == [[7, 4], [50, 50]]
+        assert column(window, "Best round") == ["7", "4"]
+        assert column(window, "Candidates") == ["13", "13"]
+        assert column(window, f"best {MARKUP}") == ["50", "50"]
+        assert f"round 4, of 13 candidates, with {MARKUP} 50." in window.text("#run-1")
+        assert window.text("#model-1") == "Download the last model"
+        window.wait("Bokeh.documents.at(-1).is_idle")
+        picture(window, "runs-best")
+        assert_accessible(window)
+        page.select_option("#axis", "step")
+        window.wait(f"{RINGS}.x[0] === 14")
+
+        with page.expect_download(timeout=1000 * LIMIT_S) as download:
+            page.click("#best-1")
+        assert download.value.suggested_filename == "model-run-1-best.safetensors"
+        assert load_file(download.value.path())["w"].tolist() == [8]
+        with page.expect_download(timeout=1000 * LIMIT_S) as download:
+            page.click("#report-1")
+        report = download.value.path().read_text(encoding="utf-8")
+        assert MARKUP not in report
+        text = " ".join(html.unescape(re.sub("<[^>]*>", " ", report)).split())
+        assert f"{MARKUP} 34 {ROUNDS}" in text
+        assert f"The best model is that of round 4, with {MARKUP} 50" in text
+        assert "config value peak 8" in text
         assert window.complaints == []

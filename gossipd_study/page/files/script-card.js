@@ -15,6 +15,7 @@ import {
   valueOf,
 } from "./script-record.js";
 import { download } from "./transfers.js";
+import { plural } from "./words.js";
 
 /**
  * @typedef {import("./script-record.js").Run} Run
@@ -23,6 +24,7 @@ import { download } from "./transfers.js";
  */
 
 const NO_MODEL = "No model of this run is stored here.";
+const TOO_GOOD = "It is too good, because it has chosen the model.";
 const PENDING = "An owner has not told all its rounds yet, so the run may be incomplete";
 
 export class RunCard {
@@ -30,12 +32,14 @@ export class RunCard {
   saved = h(".stack.close", { role: "status" });
   title = live(".row.apart", drawTitle);
   owners = live(".stack.close", drawOwners);
+  best = live(".stack.close", drawBest);
   details = live(".stack", drawDetails);
   buttons = live(".row", this.drawButtons.bind(this));
   element = card(
     "",
     this.title,
     this.owners,
+    this.best,
     this.details,
     h(".stack.close.footer", this.activity.element, this.saved, this.buttons),
   );
@@ -50,14 +54,19 @@ export class RunCard {
     this.element.style.setProperty("--curve", `var(--curve-${colour})`);
     this.title.show(titleOf(run), stateOf(run));
     // These parts are not drawn anew after each round, or a reader would lose the place.
-    const lasting = { ...run, round: 0, at: null };
+    const lasting = { ...run, round: 0, at: null, best: null };
     this.owners.show(lasting, run.is_current && !run.is_finished ? time : null);
+    this.best.show(run.best, run.is_finished);
+    this.best.hidden = !run.best;
     this.details.show(lasting);
-    this.buttons.show(lasting);
+    this.buttons.show(lasting, run.best?.has_model ? run.best.round : null);
   }
 
-  /** @param {Run} run */
-  drawButtons(run) {
+  /**
+   * @param {Run} run
+   * @param {number | null} bestRound Of the best model, if one is stored.
+   */
+  drawButtons(run, bestRound) {
     if (daemon.isReadOnly) return null;
     /** @type {(id: string, label: string, kind: string, params?: object) => HTMLElement} */
     const button = (id, label, kind, params = {}) => {
@@ -69,9 +78,11 @@ export class RunCard {
       const options = { id: `${id}-${run.row}`, doing: `Writing the ${kind} …` };
       return this.activity.button(label, save, options);
     };
-    const model = run.is_finished ? "Download the model" : "Download the unfinished model";
+    const model = run.is_finished ? "Download the last model" : "Download the unfinished model";
     const complete = `Download the last complete model (round ${run.last_complete_round})`;
+    const best = `Download the best model (round ${bestRound})`;
     return [
+      bestRound !== null && button("best", best, "model", { best: true }),
       run.has_model ? button("model", model, "model") : h("p.quiet", NO_MODEL),
       run.last_complete_round !== null &&
         button("last-complete", complete, "model", { last_complete: true }),
@@ -117,6 +128,21 @@ function drawOwners(run, time) {
   const head = ["Owner", "Rounds", "Time in steps", ...names];
   if (hasRecords) head.push("Records");
   return [notes(warnings, "attention"), table(`Owners of run ${run.row}`, head, rows)];
+}
+
+/**
+ * @param {Run["best"]} best
+ * @param {boolean} isFinished
+ */
+function drawBest(best, isFinished) {
+  if (!best) return null;
+  const title = isFinished ? "Best model" : "Best model so far";
+  const among = best.candidates ? `, of ${plural(best.candidates, "candidate")}` : "";
+  const score = `${best.metric} ${scoreText(best.score)}`;
+  return [
+    h("p", h("strong", `${title}: `), `round ${best.round}${among}, with ${score}.`),
+    h("p.quiet", `This is the mean on the records of ${best.owners.join(", ")}. ${TOO_GOOD}`),
+  ];
 }
 
 /** @param {TimeUse} time */

@@ -18,11 +18,18 @@ import { Rounds } from "./script-rounds.js";
  * @typedef {import("./script-record.js").Run} Run
  * @typedef {{ run: Run, colour: number }} Chosen
  * @typedef {import("./script-rounds.js").Axis} Axis
- * @typedef {{ row: number, colour: number, isPale: boolean, points: [number, number][] }} Curve
+ *
+ * @typedef {object} Curve
+ * @property {number} row
+ * @property {number} colour
+ * @property {boolean} isPale
+ * @property {[number, number][]} points
+ * @property {[number, number][]} rings The point of the best model's round, if there is one.
  */
 
 const HEIGHT_PX = 280;
 const MAX_DOTS = 30; // a curve with more points gets none
+const RING_PX = 13;
 const TABLE_ROWS = 50;
 const PALE_ALPHA = 0.4;
 const AXES = { round: "Round", step: "Step", second: "Time (s)" };
@@ -56,7 +63,7 @@ export class Curves {
   axis = "round";
   isLog = false;
   addsTrainLoss = false;
-  /** @type {{ lines: any, dots: any, view: Promise<any> } | null} */
+  /** @type {{ lines: any, dots: any, rings: any, view: Promise<any> } | null} */
   drawing = null;
   drawn = "";
 
@@ -123,7 +130,11 @@ export class Curves {
    */
   curvesOf(metric, { isPale }) {
     return this.chosen.map(({ run, colour }) => {
-      return { row: run.row, colour, isPale, points: this.roundsOf(run).points(metric, this.axis) };
+      const rounds = this.roundsOf(run);
+      // Of a long run, not all rounds are read. The ring is then on the last one before the best.
+      const untilBest = run.best && !isPale ? rounds.points(metric, this.axis, run.best.round) : [];
+      const points = rounds.points(metric, this.axis);
+      return { row: run.row, colour, isPale, points, rings: untilBest.slice(-1) };
     });
   }
 
@@ -195,30 +206,39 @@ export class Curves {
       colour: dotted.flatMap((place) => lines.xs[place].map(() => lines.colour[place])),
       alpha: dotted.flatMap((place) => lines.xs[place].map(() => lines.alpha[place])),
     };
+    const rings = {
+      x: curves.flatMap((curve) => curve.rings.map(([place]) => place)),
+      y: curves.flatMap((curve) => curve.rings.map(([, value]) => value)),
+      colour: curves.flatMap((curve, place) => curve.rings.map(() => lines.colour[place])),
+    };
     if (this.drawing) {
+      this.drawing.rings.data = rings;
       this.drawing.lines.data = lines;
       this.drawing.dots.data = dots;
     } else {
-      this.drawing = newDrawing(this.plot, lines, dots, this);
+      this.drawing = newDrawing(this.plot, { lines, dots, rings }, this);
     }
   }
 }
 
 /** @param {Curve} curve */
 function positivePart(curve) {
-  return { ...curve, points: curve.points.filter(([, value]) => value > 0) };
+  /** @param {[number, number]} point */
+  const isPositive = ([, value]) => value > 0;
+  const rings = curve.rings.filter(isPositive);
+  return { ...curve, points: curve.points.filter(isPositive), rings };
 }
 
 /**
  * @param {HTMLElement} parent
- * @param {object} lineColumns
- * @param {object} dotColumns
+ * @param {{ lines: object, dots: object, rings: object }} columns
  * @param {{ axis: Axis, isLog: boolean }} axes
  */
-function newDrawing(parent, lineColumns, dotColumns, { axis, isLog }) {
+function newDrawing(parent, columns, { axis, isLog }) {
   const { ColumnDataSource, Plotting } = bokeh();
-  const lines = new ColumnDataSource({ data: lineColumns });
-  const dots = new ColumnDataSource({ data: dotColumns });
+  const lines = new ColumnDataSource({ data: columns.lines });
+  const dots = new ColumnDataSource({ data: columns.dots });
+  const rings = new ColumnDataSource({ data: columns.rings });
   const x = axis === "second" ? "number" : "count";
   const plot = newPlot({ height: HEIGHT_PX, x, y: "number", ticks: 6, isLog });
   plot.x_range.range_padding = 0.02;
@@ -233,10 +253,12 @@ function newDrawing(parent, lineColumns, dotColumns, { axis, isLog }) {
   const lineStyle = { source: lines, line_color: color, line_alpha: alpha, line_width: 2 };
   plot.multi_line({ field: "xs" }, { field: "ys" }, lineStyle);
   plot.scatter({ field: "x" }, { field: "y" }, { source: dots, color, alpha, size: 4 });
+  const ringStyle = { line_color: color, line_width: 2, fill_alpha: 0, size: RING_PX };
+  plot.scatter({ field: "x" }, { field: "y" }, { source: rings, ...ringStyle });
   // A view that is removed leaves elements behind, so each has a parent of its own.
   const holder = h("div");
   parent.replaceChildren(holder);
-  return { lines, dots, view: Plotting.show(plot, holder) };
+  return { lines, dots, rings, view: Plotting.show(plot, holder) };
 }
 
 /**
@@ -260,6 +282,7 @@ function legendEntries(chosen, curves) {
       if (values[place] != null) words.push(`${key}=${shortSettingText(values[place])}`);
     }
     const remarks = [run.missing && "incomplete", !curves[place].points.length && "no such curve"];
+    if (curves[place].rings.length) remarks.push(`○ best: round ${run.best?.round}`);
     const remark = remarks.filter(Boolean).join(", ");
     return { row: run.row, colour, remark, text: words.join(", ") };
   });

@@ -16,6 +16,14 @@
  * @property {Metrics} metrics
  * @property {number} records
  *
+ * @typedef {object} Best The model that the owners have chosen.
+ * @property {number} round
+ * @property {string} metric
+ * @property {number} score
+ * @property {string[]} owners
+ * @property {number | null} candidates
+ * @property {boolean} has_model
+ *
  * @typedef {object} Run
  * @property {string} run
  * @property {string[]} versions
@@ -42,6 +50,7 @@
  * @property {string} missing
  * @property {number | null} last_complete_round
  * @property {string} model_sha256
+ * @property {Best | null} best
  */
 
 export const TRAIN_LOSS = "train_loss";

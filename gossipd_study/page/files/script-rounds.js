@@ -97,9 +97,10 @@ export class Rounds {
   /**
    * @param {string} metric
    * @param {Axis} axis
+   * @param {number} [lastRound] Later rounds are left out.
    * @returns {[number, number][]} Places on the axis and values, in the order of the rounds.
    */
-  points(metric, axis) {
+  points(metric, axis, lastRound = Infinity) {
     const timings = [...this.timings].sort(([one], [other]) => one - other);
     /** @type {[number, number][]} */
     const points = [];
@@ -107,6 +108,7 @@ export class Rounds {
     let previousRound = 0;
     let beganAt;
     for (const [round, { at, round_s, steps }] of timings) {
+      if (round > lastRound) break;
       beganAt ??= at - (round_s ?? 0);
       // Rounds that were not read count with the steps of the next one.
       step += (round - previousRound) * (steps ?? this.localSteps);

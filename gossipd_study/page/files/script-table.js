@@ -192,6 +192,16 @@ function columnsOf(runs) {
   for (const name of means) {
     add(`mean.${name}`, `mean ${name}`, (run) => scoreCell(valueOf(run.mean_metrics, name)));
   }
+  const bestMetrics = new Set(runs.flatMap(({ best }) => (best ? [best.metric] : [])));
+  if (bestMetrics.size) {
+    add("best_round", "Best round", ({ best }) => plainCell(best?.round));
+    add("candidates", "Candidates", ({ best }) => plainCell(best?.candidates));
+  }
+  for (const name of bestMetrics) {
+    add(`best.${name}`, `best ${name}`, ({ best }) => {
+      return scoreCell(best?.metric === name ? best.score : undefined);
+    });
+  }
   for (const [key, values] of differingSettings(runs)) {
     columns.push({ id: `config.${key}`, title: key, cells: values.map(settingCell) });
   }
