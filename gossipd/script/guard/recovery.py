@@ -367,7 +367,8 @@ class Recovery:
     def _unshared_tensors(self, attachment: Attachment) -> list[Tensor]:
         """List the tensors that training may change, and that the learner does not have."""
         trained = self._trained
-        tensors = [*trained.declared.personal().values()]
+        personal = trained.declared.personal().values()
+        tensors = [tensor for tensor in personal if hasattr(tensor, "detach")]  # not other arrays
         for group in self._groups():
             tensors += [weight for weight in group["params"] if weight.requires_grad]
         exchanged = trained.exchanged()

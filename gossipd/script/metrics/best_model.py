@@ -13,10 +13,9 @@ import contextlib
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from gossipd.script.model.unfreezing import TrainedModel
-from gossipd.script.optimization.optimizer_state import ExactCopy
+from gossipd.script.personal.tensors import Copies, PersonalTensors
 from gossipd.script.terminal import say
 
 MAX_NAME_LENGTH = 60  # as for all metrics
@@ -70,7 +69,8 @@ class Candidates:
     def __init__(self, trained: TrainedModel) -> None:
         self.best: BestModel | None = None
         self._trained = trained
-        self._personal: dict[str, list[ExactCopy]] = {}  # by the candidate's key
+        self._tensors = PersonalTensors(trained.declared)
+        self._personal: dict[str, Copies] = {}  # by the candidate's key
         self._first_round = math.inf  # of the first candidate that this script has trained
         self._best_key = ""
         self._best_vector: memoryview | None = None  # None in all processes but the first
@@ -79,7 +79,7 @@ class Candidates:
     def keep(self, key: str, kept: Sequence[str]) -> None:
         """Copy the personal tensors for a new candidate. Drop all other copies but the `kept`."""
         self._personal = {old: copies for old, copies in self._personal.items() if old in kept}
-        self._personal[key] = ExactCopy.of_all(self._personal_tensors())
+        self._personal[key] = self._tensors.copy()
         self._first_round = min(self._first_round, _round_of(key))
 
     @contextlib.contextmanager
@@ -87,15 +87,14 @@ class Candidates:
         """Load a candidate's personal tensors for this block. One without any gets the current
         ones. It keeps them unless it is older than this script, whose own may still be untrained.
         """
-        tensors = self._personal_tensors()
-        current = ExactCopy.of_all(tensors)
+        current = self._tensors.copy()
         if _round_of(key) >= self._first_round:
             self._personal.setdefault(key, current)
-        _write(self._personal.get(key, current), tensors)
+        self._tensors.write(self._personal.get(key, current))
         try:
             yield
         finally:
-            _write(current, tensors)
+            self._tensors.write(current)
 
     def take_best(
         self, best: BestModel, key: str, vector: memoryview | None, *, has_buffers: bool
@@ -110,22 +109,12 @@ class Candidates:
         """Load the chosen candidate into the script's model. All processes call this."""
         assert self.best is not None
         self._trained.weights.replace(self._best_vector, buffers=self._has_buffers)
-        tensors = self._personal_tensors()
         if self._best_key in self._personal:
-            _write(self._personal[self._best_key], tensors)
-        elif tensors:
+            self._tensors.write(self._personal[self._best_key])
+        elif self._tensors.named():
             say(LATER_PERSONAL.format(self.best.round))
-
-    def _personal_tensors(self) -> list[Any]:
-        personal = self._trained.declared.personal().values()
-        return [tensor for tensor in personal if hasattr(tensor, "detach")]  # not other arrays
 
 
 def _round_of(key: str) -> int:
     """A key is a round's number, which a word may follow."""
     return int(key.partition(" ")[0])
-
-
-def _write(copies: Sequence[ExactCopy], tensors: Sequence[Any]) -> None:
-    for copy, tensor in zip(copies, tensors, strict=False):  # a lazy layer may have added one
-        copy.write_to(tensor)

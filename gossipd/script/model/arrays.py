@@ -101,16 +101,22 @@ class Arrays:
             offset += size
 
     def _put(self, name: str, value: Vector) -> None:
-        """Overwrite a numpy array. Replace any other by one of the same framework and dtype."""
         old = self._arrays[name]
-        if isinstance(old, np.ndarray):
-            old[...] = value
-            return
-        # The array API standard (https://data-apis.org/array-api) has __array_namespace__; arrays
-        # without it are made by their own type.
-        namespace = getattr(old, "__array_namespace__", None)
-        make_array = namespace().asarray if namespace is not None else type(old)
-        self._arrays[name] = make_array(np.array(value), dtype=old.dtype)
+        if (new := overwritten(old, value)) is not old:
+            self._arrays[name] = new
+
+
+def overwritten(old: Any, value: np.ndarray[Any, Any]) -> Any:
+    """Overwrite a numpy array, and return it. For any other, return a new one of the same framework
+    and dtype."""
+    if isinstance(old, np.ndarray):
+        old[...] = value
+        return old
+    # The array API standard (https://data-apis.org/array-api) has __array_namespace__; arrays
+    # without it are made by their own type.
+    namespace = getattr(old, "__array_namespace__", None)
+    make_array = namespace().asarray if namespace is not None else type(old)
+    return make_array(np.array(value), dtype=old.dtype)
 
 
 def _rounded(values: Vector, coarse: np.ndarray[Any, Any]) -> Vector:

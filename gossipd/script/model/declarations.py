@@ -14,6 +14,7 @@ and its plain attributes part of the exchange. These are the *fixed* tensors.
 
 from __future__ import annotations
 
+import glob
 from collections.abc import Container, Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
@@ -37,7 +38,7 @@ class Declarations:
         """Raises TypeError for an invalid entry, and Refused for a pattern that matches nothing."""
         self._original_model = model
         shared = _entries("shared", shared)
-        self._personal = _entries("personal", personal)
+        self._personal = [_by_name(entry, model) for entry in _entries("personal", personal)]
         # "*.bn*" also means a layer "bn1" that lies directly in the model.
         self._personal += [
             entry[2:]
@@ -175,17 +176,29 @@ def _is_module(entry: Any) -> bool:
     return hasattr(entry, "named_parameters")
 
 
-def _is_entry(entry: Any) -> bool:
+def _is_array(entry: Any) -> bool:
+    return hasattr(entry, "dtype") and not hasattr(entry, "requires_grad")
+
+
+def _by_name(entry: Any, model: Any) -> Any:
+    """Turn an array of the attached dictionary into its name, because a step may replace it."""
+    if _is_array(entry) and isinstance(model, Mapping):
+        return next((glob.escape(name) for name in model if model[name] is entry), entry)
+    return entry
+
+
+def _is_entry(entry: Any, option: str) -> bool:
+    if _is_array(entry):
+        return option == "personal"
     return isinstance(entry, str) or _is_module(entry) or hasattr(entry, "requires_grad")
 
 
 def _entries(option: str, argument: Any) -> list[Any]:
     """Convert one entry or several to a list. `option` is the argument's name, for the error."""
-    entries = (
-        [argument] if _is_entry(argument) or not isinstance(argument, Iterable) else list(argument)
-    )
+    is_single = _is_entry(argument, option) or not isinstance(argument, Iterable)
+    entries = [argument] if is_single else list(argument)
     for entry in entries:
-        if not _is_entry(entry):
+        if not _is_entry(entry, option):
             raise TypeError(
                 f"{option} takes a list of torch modules, tensors and names of tensors, not"
                 f" {type(entry).__name__}"

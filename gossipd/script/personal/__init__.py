@@ -1,0 +1,1 @@
+"""A script's personal tensors, which stay with their owner (`attach(personal=…)`)."""
