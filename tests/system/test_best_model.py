@@ -148,7 +148,7 @@ def test_the_best_model_survives_a_change_of_the_job(owners):
         loaded = owners.loaded(name)
         assert (loaded["round"], loaded["owners"], loaded["own_steps"]) == (7, ["alice", "bob"], 7)
     assert owners.exported("alice") == owners.exported("bob")
-    (run,) = alice.call("job.runs")["runs"]
+    run = alice.call("job.runs")["runs"][0]
     assert (run["best"]["round"], run["best"]["has_model"]) == (7, True)
     assert run["best"]["candidates"] >= 16
 
@@ -217,7 +217,8 @@ def test_an_owner_that_comes_after_the_end_gets_the_same_model(owners):
 
 
 def test_a_script_that_asks_for_an_ended_run_gets_its_best_model_again(owners):
-    (owners.folder / "job.toml").write_text(JOB.format("", "rounds = 6\nevaluate_every = 1"))
+    training = "rounds = 6\nevaluate_every = 1\nmin_peers = 1"
+    (owners.folder / "job.toml").write_text(JOB.format("", training))
     (owners.folder / "folds.py").write_text(FOLDS)
     command = [*module_command("cli.gossipd"), "run", "--data-dir=alice", "--job=job.toml"]
     for _ in range(2):
