@@ -10,6 +10,7 @@ from safetensors.torch import save_file
 import gossipd
 from cli.control.training import progress, status
 from daemon.job.monitors.best_model import FILE, SET_ASIDE, STORED, BestModel
+from daemon.job.monitors.choice import Choice
 from gossipd.inputs.model_file import METADATA
 from learner.data import dataset
 from learner.data.held_out import choosing
@@ -166,3 +167,22 @@ def test_an_export_of_an_earlier_releases_best_model_says_how_it_was_chosen(tmp_
     assert EXPORTED == METADATA
     save_file({"w": torch.ones(1)}, tmp_path / "m", {METADATA: '{"figures": {"accuracy": 0.9}}'})
     assert about_export(tmp_path / "m", wanted=BEST) == {"which": BEST, "note": TOO_GOOD}
+
+
+@pytest.mark.parametrize(("best_by", "is_kept"), [("loss", True), ("accuracy", False)])
+async def test_a_changed_job_keeps_the_best_model_unless_another_metric_chooses(
+    peers, small_job, tmp_path, monkeypatch, best_by, is_kept
+):
+    # Each round is worse than the one before.
+    monkeypatch.setattr(Choice, "score", lambda self, result, on="": -result.round)
+    path = tmp_path / "m"
+    async with peers() as start:
+        a = await start("a", job=changed(small_job, rounds=3))
+        await a.until_state("finished")
+        posted = await a.job.submit(changed(small_job, rounds=5, best_by=best_by))
+        await a.until(lambda: a.progress.position.round == 5)
+        await a.until_state("finished")
+        best = (await a.call("train.status"))["best"]
+        await a.call("model.export", path=str(path), best=True)
+    assert (best["run"], best["round"]) == (posted.run, 1 if is_kept else 4)
+    assert gossipd.load(path).facts["round"] == best["round"]
