@@ -27,7 +27,7 @@ def add_commands(commands: Any) -> None:
     run.set_defaults(run=_run)
     add = run.add_argument
     add("--config", type=Path, help="the daemon's configuration file")
-    add("--job", type=Path, help="job file (TOML), for the first daemon of a network")
+    add("--job", type=Path, help="job file (TOML) that the leader submits; later runs remember it")
     add("--name", help="name of this peer; default: host name")
     add("--data-dir", help=f"the daemon's data directory; default: {DATA_FOLDER_TEXT}")
     add("--listen", metavar="HOST:PORT", help="address for other peers")

@@ -20,6 +20,8 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
 
 from cli.control.script_metrics import final_line
 from cli.launcher.display import Display
@@ -33,6 +35,8 @@ from daemon.job.life import State
 from gossipd.client import ControlError, Target, connection_errors
 from gossipd.daemon import Daemon
 from gossipd.script.runs.config_values import FRESH, SET
+from learner.job.partial_files import is_partial
+from learner.job.reading import read_table
 from learner.job.settings import Job
 
 # The states in which a daemon still takes part in the job.
@@ -79,7 +83,7 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
             with _expecting_script(daemon.target):
                 # A peer that joins a network gets the job from there, and does not submit one.
                 if not arguments.join:
-                    submit_job(daemon, job)
+                    submit_job(daemon, job, _partial_file(arguments.job))
                 flags = _flag_variables(arguments, daemon)
                 if signals:
                     raise Interrupted
@@ -101,6 +105,12 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
             if text := after_interrupt(daemon, is_fresh=arguments.fresh, keeps_daemon=is_kept):
                 display.say(text)
         return code
+
+
+def _partial_file(path: Path | None) -> dict[str, Any] | None:
+    """Return the table of the job's file, which has been checked, if it is partial."""
+    table = None if path is None else read_table(path)
+    return table if table is not None and is_partial(table) else None
 
 
 def _show_final_metrics(daemon: Daemon, display: Display) -> None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from typing import Any
 
 from gossipd.api.approval import ShownJob
 from gossipd.daemon import Daemon
@@ -28,14 +29,17 @@ from learner.job.settings import Job
 WITHOUT_PLANS = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
 
-def submit_job(daemon: Daemon, job: Job | None) -> None:
+def submit_job(daemon: Daemon, job: Job | None, partial: dict[str, Any] | None = None) -> None:
     """Submit `job`, which comes from --job, unless it is the network's job already. Raises
     ControlError.
 
     If `job` is None and the network has no job, the network's founder submits the default job for
-    scripts.
+    scripts. `partial` is the file's table if it only changes some settings of a job for scripts.
     """
     shown = daemon.call("job.show")
+    if partial is not None and shown["job"] is not None and _network_job(shown).trains_script:
+        daemon.call("job.submit", job=partial)  # the daemon keeps the run if nothing changes
+        return
     if job is None:
         if shown["job"] is not None or daemon.call("node.status")["role"] != "founder":
             return

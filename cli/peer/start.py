@@ -196,7 +196,7 @@ def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
     try:
         bases_dir = None if start is None else start.config.bases_dir
         if arguments.job is not None:
-            has_script = start is not None and bool(start.config.learner.script)
+            has_script = arguments.launched or bool(start and start.config.learner.script)
             job = job_of(arguments.job, bases_dir, has_script=has_script)
     except SchemaError as error:
         problems += error.problems

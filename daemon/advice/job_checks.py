@@ -14,7 +14,7 @@ from daemon.advice.delays import hold_up, slow_transfers, slower_peers
 from daemon.advice.finding import Finding, Severity
 from daemon.advice.older_members import perhaps_too_old, too_old
 from daemon.advice.roster import not_awaited
-from daemon.advice.withdrawals import own_withdrawal
+from daemon.advice.withdrawals import abandoned, own_withdrawal
 from daemon.job.bases.job_base import progress_of
 from daemon.job.life import State
 from daemon.job.local_job import LocalJob
@@ -138,7 +138,7 @@ def read_again(job: LocalJob) -> Remedy | str:
 def training(job: LocalJob) -> Finding:
     """Return the main finding: whether this peer takes part in the job, and if not, why."""
     progress = job.local.progress
-    if withdrawal := own_withdrawal(job):
+    if withdrawal := own_withdrawal(job) or abandoned(job):
         return Finding("training", "note", withdrawal)
     # Do not ask for an approval of a job that is refused anyway. UNMASKED means that the owner's
     # settings refuse it, because it has no secure aggregation.

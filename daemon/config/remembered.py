@@ -73,6 +73,10 @@ LIMITS: dict[str, Callable[[Any], bool]] = {
 }
 FORGET = "gossipd start --forget"
 OF_TRAIN = "the command of --train"
+NO_SCRIPT_DIR = (
+    "the training script cannot start, because its folder {} is gone; in its new folder, restart"
+    " with gossipd start --train COMMAND"
+)
 UPLOAD_STAYS = "the data that were chosen on the page replace {}; to go back, choose that there"
 
 Settings = dict[str, Any]  # values by dotted keys, such as 'data.source'
@@ -158,6 +162,8 @@ def recall(
     ]
     config = config_of(layers, config_file.path, [*config_file.problems, *problems])
     _warn_of_missing_data(config, warnings)
+    if (folder_of_script := config.learner.script_dir) and not os.path.isdir(folder_of_script):
+        warnings.append(NO_SCRIPT_DIR.format(folder_of_script))
     # A lost file stays in the memory, because it may come back.
     has_file = is_same_file or config_file.path.exists()
     site_settings = _absolute(_site_settings(given_now), _working_directory())

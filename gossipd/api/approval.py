@@ -140,7 +140,7 @@ class Approval(TypedDict):
 
     run: Annotated[str, "the run's name"]
     approved: Annotated[bool, "always true"]
-    warning: NotRequired[Annotated[str, "says that nothing limits the ε of all jobs together"]]
+    warning: NotRequired[Annotated[str, "says that the founder has left, or that nothing limits ε"]]
     page_warning: NotRequired[Annotated[str, "the same in the page's words"]]
 
 

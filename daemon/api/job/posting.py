@@ -8,10 +8,12 @@ study's part of a job, and has the state of this *comparison*.
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Annotated, Any, cast
+from typing import Annotated, Any, TypeVar, cast
 
 import trio
 
@@ -49,7 +51,8 @@ from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
 from learner.job.defaults import ScriptTraits, as_shown
 from learner.job.lengths import written_length
-from learner.job.reading import for_script, job_from_table
+from learner.job.partial_files import can_be_changed, completed, is_partial, is_unchanged
+from learner.job.reading import job_from_table
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import MIN_MEMBERS
 from learner.job.settings import Job
@@ -59,6 +62,8 @@ from learner.programs import DIED, ProgramFailed
 from learner.questions import CheckCode
 from learner.sandbox.confinement import Reach, not_prevented, readable_places
 from learner.schema import SchemaError, as_table
+
+T = TypeVar("T")
 
 NO_ORDERS = (
     "only those who may submit jobs can do this for everybody, such as the founder; for this peer"
@@ -296,7 +301,8 @@ async def approve(
         )
         raise job_invalid(message)
     if current and current["job"] is not None and differs(shown, current["fingerprint"]):
-        raise job_invalid(changed_meanwhile("your data or the terms", "gossipctl job approve"))
+        changed = changed_meanwhile("your data or the terms", "gossipctl job approve")
+        raise job_invalid(abandoned(job) or changed)
     await node.application.check_approval(job, least_records)  # the study may refuse it
     # None leaves the approval open, so that all members at the next sum count.
     approved_members = None if unseen else _members_to_approve(job, members)
@@ -324,7 +330,8 @@ async def approve(
     except OSError as error:
         raise refused(f"the withdrawal cannot be ended: {error}; check the disk") from None
     answer: Approval = {"run": run, "approved": True}
-    if warning := unlimited(job):  # later versions would spend ε without a question or a limit
+    # `unlimited`: later versions would spend ε without a question or a limit.
+    if warning := abandoned(job) or unlimited(job):
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
     return answer
 
@@ -386,11 +393,21 @@ async def submit(
         bool, "keep the current run, and only replace a `template` of job.show that is assumed"
     ] = False,
 ) -> SubmittedJob:
-    """Make a job (as an object, or as TOML text) the network's job."""
-    has_script = current.posted is not None and current.posted.job.trains_script
-    parsed = await checked_job(current.config, job, toml, has_script=has_script)
+    """Make a job (as an object, or as TOML text) the network's job.
+
+    Settings that name neither a model nor data change the current job, unless that is for sample
+    data. If they change nothing, its run stays."""
+    table = await _table_of(job, toml)
+    posted = current.posted
+    to_change = None
+    if posted is not None and is_partial(table) and can_be_changed(posted.job):
+        to_change = current.templates.current() if posted.job.trains_script else posted.job
+        table = completed(table, to_change)
+    parsed = await checked_job(current.config, table, None)
     if for_later_runs:
         return _correct_template(current, parsed)
+    if posted and to_change and not fresh and is_unchanged(parsed, to_change):
+        return {"version": posted.version, "digest": posted.digest, "run": posted.run}
     if fresh:
         training = dataclasses.replace(parsed.training, start="fresh")
         parsed = dataclasses.replace(parsed, training=training)
@@ -512,33 +529,30 @@ def check_enough_members(job: LocalJob, settings: Job) -> None:
         raise job_invalid(message)
 
 
-async def checked_job(
-    config: Config, job: dict[str, Any] | None, toml: str | None, *, has_script: bool = False
-) -> Job:
-    """Parse and check the job that a client gives as an object or as TOML text. If it replaces a
-    job for scripts (`has_script`), it need not name that model again. Raises RpcError."""
-    # Parse in a thread, because thousands of columns take seconds, and heartbeats must go on
-    # meanwhile. Hashing the files of a base may even take minutes, so a daemon that stops abandons
-    # the thread.
-    parsed = await trio.to_thread.run_sync(
-        _parse_job, job, toml, config.bases_dir, has_script, abandon_on_cancel=True
-    )
+async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | None) -> Job:
+    """Parse and check the job that a client gives as an object or as TOML text. Raises RpcError."""
+    table = await _table_of(job, toml)
+    parsed = await _parsed(partial(job_from_table, table, source="job", bases_dir=config.bases_dir))
     if config.learner.enabled:
         await _check_code(config, parsed)
     return parsed
 
 
-def _parse_job(
-    table: dict[str, Any] | None, toml: str | None, bases_dir: Path, has_script: bool
-) -> Job:
-    if (table is None) == (toml is None):
-        message = "give either job (an object) or toml (a string)"
-        raise job_invalid(message)
+async def _table_of(job: dict[str, Any] | None, toml: str | None) -> dict[str, Any]:
+    if toml is not None and job is None:
+        return await _parsed(partial(parse_toml, toml, source="job"))
+    if job is not None and toml is None:
+        return job
+    message = "give either job (an object) or toml (a string)"
+    raise job_invalid(message)
+
+
+async def _parsed(parse: Callable[[], T]) -> T:
+    # Parse in a thread, because thousands of columns take seconds, and heartbeats must go on
+    # meanwhile. Hashing the files of a base may even take minutes, so a daemon that stops abandons
+    # the thread.
     try:
-        if table is None:
-            table = parse_toml(toml or "", source="job")
-        table = for_script(table) if has_script else table
-        return job_from_table(table, source="job", bases_dir=bases_dir)
+        return await trio.to_thread.run_sync(parse, abandon_on_cancel=True)
     except SchemaError as error:
         raise job_invalid(str(error), *map(str, error.problems)) from None
 

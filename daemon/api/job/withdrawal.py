@@ -25,7 +25,7 @@ NO_JOB = Message(
 )
 IN_TOTALS = (
     "Your records are in earlier totals. If the study is repeated without you, the difference shows"
-    " your site's counts and sums. If they rest on few patients, ask the founder not to repeat it."
+    " your site's counts and sums. If they rest on few patients, ask its sites not to repeat it."
 )
 OTHER_COPIES = Message(
     "this site takes no part in the job, but nothing is deleted: the copies have changed after you"

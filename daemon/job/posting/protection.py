@@ -26,6 +26,7 @@ NO_TOTALS = ("only", "least_records")
 ALL_COLUMNS = "all columns"
 ALL_LAYERS = "all layers"
 COVERED = {ALL_COLUMNS: ("the column ", "another list of columns"), ALL_LAYERS: ("the layers ",)}
+TOTALS_WITH = "totals with {}"
 MAX_NAMED = 3  # a reason names this many new uses
 
 
@@ -95,6 +96,9 @@ class Protection:
         if self.uses is None:
             return ""
         used_before = set(self.uses)
+        if self.recipients:  # a site beyond these is named as a further recipient
+            further_sites = set(now.recipients) - set(self.recipients)
+            used_before.update(map(TOTALS_WITH.format, further_sites))
         covered = tuple(start for use in used_before for start in COVERED.get(use, ()))
         new = [use for use in now.uses or () if not (use in used_before or use.startswith(covered))]
         if len(new) > MAX_NAMED:
@@ -138,7 +142,7 @@ def _model_sent(job: Job) -> list[str]:
 def _totals_used(job: Job) -> list[str]:
     if not has_totals(job):
         return []
-    uses = [f"totals with {site}" for site in job.study.expected]
+    uses = [TOTALS_WITH.format(site) for site in job.study.expected]
     if job.study.evaluation != "none":
         uses.append(f"an evaluation ({job.study.evaluation})")
     defaults = as_table(Job().statistics)

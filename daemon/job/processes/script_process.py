@@ -23,6 +23,7 @@ from typing import BinaryIO
 
 import trio
 
+from daemon.config.remembered import NO_SCRIPT_DIR
 from daemon.config.settings import Config
 from daemon.job.life import Activity, State
 from daemon.job.posting.board import JobBoard
@@ -212,6 +213,8 @@ class ScriptProcess:
     async def _start(self) -> tuple[trio.Process, ProcessTree]:
         """Start the script in a process tree of its own, with its output in a new log file."""
         config = self._config
+        if (folder := config.learner.script_dir) and not await trio.Path(folder).is_dir():
+            raise FileNotFoundError(NO_SCRIPT_DIR.format(folder))
         with self._new_log() as output:
             command, options = popen_arguments(
                 shell.split(config.learner.script),

@@ -44,7 +44,9 @@ ACCESS_KEY = re.compile(
 # These keys are often harmless, as `pad_token` and `label_key` are. A random text is doubtful.
 AMBIGUOUS_KEY = re.compile(r"(^|_)(token|key|secret|auth|credentials?|pass|pwd|pat)(_|$)")
 # These keys often name a credential, whose text need not look random. Any text is doubtful.
-LOGIN_KEY = re.compile(r"(^|_)(pw|pin|passcode|login|cookies?|webhook)$")
+LOGIN_KEY = re.compile(
+    r"(^|_)(pw|pin|passcode|login|cookies?|webhook)$|^(token|auth|credentials?)$"
+)
 # These keys say that a random text identifies something, as a commit's hash does.
 IDENTIFYING_KEY = re.compile(
     r"(^|_)(rev|revision|commit|ref|version|sha|md5|hash|digest|checksum|fingerprint|etag|git"

@@ -18,7 +18,7 @@ const ON_THE_WAY = [...NOT_HERE_YET, "has not approved", "not linked", "not read
 export const GONE = ["has withdrawn", "has declined"];
 const ONCE_MORE = "Come back when all sites have joined: with secure aggregation, you then approve who takes part.";
 const UNMASKED = "With only two sites, totals are not masked: the other site learns your counts and sums.";
-const IF_ENDED = "If the study has ended, you can delete it and gossipd's copy of your data under “All studies”.";
+const IF_ENDED = "If the study has ended, you can delete it and gossipd's copy of your data under “All studies”, which the command gossipd open shows.";
 const BACKGROUND = "You can close this page: gossipd works in the background. Leave the computer that runs gossipd on until all sites have the answer.";
 
 export function sitesStep() {

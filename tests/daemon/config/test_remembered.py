@@ -243,3 +243,8 @@ def test_another_machine_keeps_only_the_settings_of_the_site(start, site):
     start(node_name="north", **MACHINE_FLAGS)
     assert "overlay.advertise" in forget_machine(site / "d")
     assert start().recalled == ('node.name = "north"',)
+
+
+def test_a_start_says_that_the_scripts_folder_is_gone(start):
+    start(**MACHINE_FLAGS)
+    assert "its folder /projects/ward is gone" in start().warnings[0]

@@ -54,6 +54,7 @@ def test_a_credential_is_recognized_and_not_named(key, value):
         ("pin_password", 48151623),
         ("redcap", "A1B2C3D4E5F60718293A4B5C6D7E8F90"),
         ("wandb", "9f8e7d6c5b4a39281706f5e4d3c2b1a098765433"),
+        *((key, "sommer24") for key in ("token", "auth")),
         ("db_pw", "Sommer2024!x"),
         ("login", "bob:Sommer2024x"),
         *((key, "sessionid=8f3kd92ls0a7x6c5v4b3n2m1") for key in ("cookie", "header")),

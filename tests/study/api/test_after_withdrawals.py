@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from daemon.advice.withdrawals import withdrawn_sites
+from daemon.control.errors import RpcError
 from gossipd_study.unapproved_versions import MAX_VERSIONS
 from tests.study.api.page_sites import SETTLE_S, open_study_fixture  # noqa: F401
 
@@ -32,6 +33,10 @@ async def test_a_study_without_its_founder_asks_for_nothing(open_study, has_appr
         assert "Ask North whether it has ended the study" in status["advice"]
         terms = await south.call("steps.approval", again=True)
         assert terms["warnings"][0].startswith(status["sentence"])
+        with pytest.raises(RpcError, match="the founder, has withdrawn"):
+            await south.call(
+                "job.approve", run=(await south.call("job.show"))["run"], shown="0" * 16
+            )
 
 
 @pytest.mark.parametrize("way", ["returns", "begins without its data"])

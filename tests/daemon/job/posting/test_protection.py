@@ -143,7 +143,18 @@ async def test_a_file_that_names_neither_the_model_nor_the_privacy_keeps_both(pe
         a = await member(start, "a")
         await submitted(a, private())
         answer = await a.call("job.submit", toml="training.evaluate_every = 1")
-        assert a.job.posted.job.trains_script
+        job = a.job.posted.job
+        assert (job.trains_script, job.privacy.epsilon, job.training.evaluate_every) == (True, 1, 1)
+        assert "approval" not in answer
+        again = await a.call("job.submit", toml="training.evaluate_every = 1")
+        assert again["run"] == answer["run"]
+
+
+async def test_a_whole_job_without_privacy_waits_for_its_own_author(peers):
+    async with peers() as start:
+        a = await member(start, "a")
+        await submitted(a, private())
+        answer = await a.call("job.submit", job=SCRIPT)
         assert "drops differential privacy" in answer["approval"]
         await a.call("job.approve", run=answer["run"])
         assert not a.job.board.unapproved

@@ -69,7 +69,9 @@ async def beside(peer, program):
 
 
 def script_job(**training):
-    return job_from_table({"model": {"name": "script"}, "training": training}, source="test")
+    return job_from_table(
+        {"model": {"name": "script"}, "training": {"min_peers": 1} | training}, source="test"
+    )
 
 
 async def with_file(peer, **training):
