@@ -152,7 +152,7 @@ class Call:
             run=self.scope,
             number=1,
             key=public_key,
-            sizes={count: self._slice_bytes(count) for count in range(1, MAX_MEMBERS + 1)},
+            sizes={self._slice_bytes(count) for count in range(1, MAX_MEMBERS + 1)},
             on_event=callers.handle,
             wake=callers.wake,
         )
@@ -163,7 +163,7 @@ class Call:
             if group is None:
                 return
             self._attempts[group.sum_digest] = group
-            incoming.on_group(group)
+            incoming.on_group(group, self._slice_bytes(len(group.members)))
             parts = await self._sum(group, secret, incoming)
             if parts is not None:
                 self._served.keep_slice()  # slower members may still have to fetch it

@@ -15,6 +15,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -23,6 +24,7 @@ MAX_WEIGHT = 2**40  # the largest weight of a member in a sum; the smallest is 1
 # An update of zeros has the minimum exponent. Up to the maximum, no sum can overflow a float32.
 MIN_EXPONENT = -64
 MAX_EXPONENT = 64
+MAX_TENSOR_EXPONENTS = 1024  # of an update, so that they fit into a note
 # Each slice ends with eight zeros of 32 bits. If the masks do not cancel, these are not zero.
 CHECK_BYTES = 32
 
@@ -30,6 +32,13 @@ CHECK_BYTES = 32
 def slice_bytes(message_bytes: int, members: int) -> int:
     """Return the bytes of each share and each slice of a message: a multiple of 4."""
     return 4 * -(-message_bytes // (4 * members)) + CHECK_BYTES
+
+
+def is_fine(tensor_exponents: Sequence[tuple[int, ...] | None]) -> bool:
+    """Whether a group with these `Term.tensor_exponents` gives each tensor its own precision. A
+    member of release 0.8.0 has none."""
+    lengths = {None if own is None else len(own) for own in tensor_exponents}
+    return len(lengths) == 1 and None not in lengths
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +51,7 @@ class Term:
     # No value of its update reaches 2**exponent. There is one exponent for the parameters, one for
     # averaged buffers, and with scaffold one for the gradients.
     exponents: tuple[int, ...]
+    tensor_exponents: tuple[int, ...] | None = None  # the same for each large tensor
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +91,8 @@ class SumOffered:
     # True if the update is empty because the guard has discarded it. Training again may then help.
     is_held_back: bool = False
     max_span: int = 1  # the most rounds that a plan may give this peer's turns
+    tensor_exponents: tuple[int, ...] | None = None  # see Term
+    coarse_bytes: int = 0  # replaces `Configured.message_bytes` in a group that is not fine
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,17 +17,7 @@ B. Each of the three masked words looks random, but their sum is a + b + c:
 
     A sends a + AB + AC,    B sends b − AB + BC,    C sends c − AC − BC
 
-The words form up to three *sections*, each with its own exponent and unit. Each section is padded
-with zeros to a multiple of 4 bytes. The bytes are then cut into n equal parts, regardless of the
-sections. Eight *check words* follow each part. They are zero before the masking, so their sum is
-zero if the masks have cancelled. With n = 3:
-
-    sections:  | parameters, 16 or 32 bits    | buffers, 32 bits | gradients, 16 bits | padding |
-    cut into:  | part 0                   | part 1                   | part 2                   |
-    share j:   | part j                   | 8 check words |
-
-Only the algorithm `scaffold` has the third section, because it also averages the members'
-gradients. It also puts a few scalars about these gradients after the buffers.
+`learner.sums.words` says which words a message has.
 
 Rules kept here:
 - an update is masked only once;
@@ -43,10 +33,8 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from fractions import Fraction
-from typing import Any
 
 import msgpack
 import numpy as np
@@ -58,147 +46,20 @@ from learner.job.secure_sums import MAX_MEMBERS
 from learner.protocol import sums
 from learner.protocol.masks import BLOCK_BYTES, mask_streams
 from learner.protocol.sums import CHECK_BYTES, Term
+from learner.sums.words import GRADIENTS, PARAMETERS, PIECE, REMAINDER_BITS, Words
 
 # A message or a joint model, [m]: the parameters, the buffers and scalars, and the gradients.
 Values = NDArray[np.float32]
 Bytes = NDArray[np.uint8]
 
-# The number of values in a piece. With their words and a mask, they fit into a cache of 512 kB.
-PIECE = 1 << 15
 # The length of the result of `Update.sketch`. It is a prime, so that the rows of a layer do not all
 # put the same column into the same sum.
 SKETCH = 127
-WIDE = np.dtype("<i4")  # a word of 32 bits
-NARROW = np.dtype("<i2")  # a word of 16 bits
-# The indices of the sections, and of their exponents and units.
-PARAMETERS, BUFFERS, GRADIENTS = range(3)
-# A product in float32 has a relative error of at most 2**-23. This fraction of a word's range is
-# kept free, so that the error cannot cause an overflow.
-HEADROOM = Fraction(1, 1024)
 NOT_CANCELLED = "the masks do not cancel: a member has used another group or sent other bytes"
 
 
 class SumFailed(Exception):
     """This sum cannot be completed. The error's text says why, and quotes no other member."""
-
-
-@dataclass(frozen=True, slots=True)
-class _Stretch:
-    """Adjacent words of one section: either the whole section, or a piece of it."""
-
-    kind: int  # PARAMETERS, BUFFERS or GRADIENTS
-    word: np.dtype[Any]  # the integer type
-    place: slice  # where the words are, in bytes; in `Words.stretches`, within one share
-    # The indices of the message's values that the words stand for. If there are more words than
-    # values, the remaining words are zeros.
-    values: slice
-
-
-@dataclass(frozen=True, slots=True)
-class Words:
-    """The layout of a message as words: the size and place of each section. It holds no data."""
-
-    values: int  # the number of values in all sections together
-    exact: int = 0  # the number of values in the second section, which always has 32-bit words
-    bits: int = 32  # the bits of each word in the first section, the parameters: 16 or 32
-    gradient_count: int = 0  # the number of values in the third section, or 0
-    # The number of scalars at the end of the second section. The first scalar is 1 if the member
-    # has gradients, and else 0.
-    scalars: int = 0
-
-    @property
-    def has_gradient_section(self) -> bool:
-        return bool(self.gradient_count)
-
-    @property
-    def size_bytes(self) -> int:
-        """The size of all sections together, without the check words."""
-        return int(self.sections[-1].place.stop)
-
-    def slice_bytes(self, members: int) -> int:
-        """Return the size of each share and each slice."""
-        return sums.slice_bytes(self.size_bytes, members)
-
-    @property
-    def sections(self) -> list[_Stretch]:
-        """The two or three sections, each with its place in the bytes of the whole message."""
-        parameter_count = self.values - self.exact - self.gradient_count
-        types_and_counts = [(np.dtype(f"<i{self.bits // 8}"), parameter_count), (WIDE, self.exact)]
-        if self.has_gradient_section:
-            types_and_counts.append((NARROW, self.gradient_count))
-        sections: list[_Stretch] = []
-        place = values = slice(0, 0)
-        for kind, (word, count) in enumerate(types_and_counts):
-            # -(-a // b) divides and rounds up.
-            place = slice(place.stop, place.stop + 4 * -(-count * word.itemsize // 4))
-            values = slice(values.stop, values.stop + count)
-            sections.append(_Stretch(kind, word, place, values))
-        return sections
-
-    def stretches(self, number: int, members: int) -> Iterator[_Stretch]:
-        """Yield the layout of share or slice `number` (from 0) in a group of `members`.
-
-        The stretches cover all its bytes, in order. Each has at most PIECE words, all of one
-        section. Their `place` counts from the first byte of the share.
-        """
-        share_bytes = self.slice_bytes(members)
-        part_bytes = share_bytes - CHECK_BYTES
-        part_start = number * part_bytes  # where this part begins in the whole message
-        sections = self.sections
-        for section in sections:
-            word_bytes = section.word.itemsize
-            # The section covers the bytes from `start` to `stop` of this share, or none of them.
-            # The last section also covers the padding that fills the last shares.
-            start = max(0, section.place.start - part_start)
-            stop = (
-                part_bytes
-                if section is sections[-1]
-                else min(part_bytes, section.place.stop - part_start)
-            )
-            # Within this section, byte b of the share belongs to the value with the index
-            # `value_at_byte_0 + b // word_bytes`, also if the section begins after byte 0.
-            value_at_byte_0 = (
-                section.values.start + (part_start - section.place.start) // word_bytes
-            )
-            for piece_start in range(start, stop, PIECE * word_bytes):
-                piece_stop = min(stop, piece_start + PIECE * word_bytes)
-                # Padding stands for no values, so the indices end with the values of the section.
-                value_start, value_stop = (
-                    min(section.values.stop, value_at_byte_0 + byte // word_bytes)
-                    for byte in (piece_start, piece_stop)
-                )
-                yield _Stretch(
-                    section.kind,
-                    section.word,
-                    slice(piece_start, piece_stop),
-                    slice(value_start, value_stop),
-                )
-        # The check words. They stand for no values, so their `kind` has no effect.
-        yield _Stretch(BUFFERS, WIDE, slice(part_bytes, share_bytes), slice(0, 0))
-
-    def units(self, group: Sequence[Term]) -> tuple[float, ...]:
-        """Return the unit of each section.
-
-        It is the smallest power of two with which the weighted mean cannot overflow a word, however
-        the members round.
-        """
-        total_weight = sum(Fraction(term.weight) for term in group)
-        units = []
-        for section in self.sections:
-            kind = section.kind
-            bits = 8 * section.word.itemsize
-            # No value of the mean exceeds sum(bounds) / total_weight. Divided by the unit, that
-            # must fit into a signed word, which reaches 2**(bits - 1). From this range, HEADROOM is
-            # kept free, and also 1 for each member, which may round up.
-            bounds = (Fraction(term.weight) * Fraction(2) ** term.exponents[kind] for term in group)
-            min_unit = sum(bounds) / total_weight / ((1 - HEADROOM) * 2 ** (bits - 1) - len(group))
-            # Compute ceil(log2(min_unit)) without floats. The difference of the bit lengths is
-            # either that number or one less.
-            power = min_unit.numerator.bit_length() - min_unit.denominator.bit_length()
-            if Fraction(2) ** power < min_unit:
-                power += 1
-            units.append(math.ldexp(1.0, power))
-        return tuple(units)
 
 
 class Update:
@@ -219,13 +80,21 @@ class Update:
         self._message = message
         self._joint = joint
         self._words = words
-        self.exponents = tuple(self._exponent(section.values) for section in words.sections)
+        exponents = [sums.MIN_EXPONENT] * len(words.scales)
+        for run in words.runs:
+            if not run.is_remainder:
+                exponent = self._exponent(run.values)
+                for scale in (run.kind, run.scale):
+                    exponents[scale] = max(exponents[scale], exponent)
+        section_count = len(words.sections)
+        self.exponents = tuple(exponents[:section_count])
+        self.tensor_exponents = None if words.tensors is None else tuple(exponents[section_count:])
         self._secret: X25519PrivateKey | None = secret or X25519PrivateKey.generate()
         self.key = self._secret.public_key().public_bytes_raw()
 
     def term(self, member: str, weight: float = 1.0) -> Term:
         """Return what the other members learn of this update: key, weight and exponents."""
-        return Term(member, self.key, weight, self.exponents)
+        return Term(member, self.key, weight, self.exponents, self.tensor_exponents)
 
     def mask(self, group: Sequence[Term], context: bytes, out: Bytes | None = None) -> Bytes:
         """Round and mask the update, and return one share for each member, uint8 [n, slice_bytes].
@@ -243,18 +112,22 @@ class Update:
         members = len(group)
         streams = _streams(secret, group, own_index, context)
         del secret
+        layout = self._words.for_group(group)
         factors = self._factors(group)
         if out is None:
-            out = np.empty((members, self._words.slice_bytes(members)), np.uint8)
+            out = np.empty((members, layout.slice_bytes(members)), np.uint8)
         # Scratch memory for one piece: its values, the input of the cipher, and the mask.
         scaled = np.empty(PIECE, np.float32)
         zeros = memoryview(bytes(4 * PIECE))
         mask = np.empty(4 * PIECE + BLOCK_BYTES, np.uint8)
         for number, share in enumerate(out):
-            for stretch in self._words.stretches(number, members):
+            for stretch in layout.stretches(number, members):
                 words = share[stretch.place].view(stretch.word)
                 values = self._difference(stretch.values, scaled)
-                values *= factors[stretch.kind]
+                values *= factors[stretch.scale]
+                if stretch.is_remainder:
+                    values -= np.rint(values)
+                    values *= 2.0**REMAINDER_BITS
                 words[: len(values)] = np.rint(values, out=values)
                 words[len(values) :] = 0  # padding and check words
                 for add_or_subtract, stream in streams:
@@ -282,23 +155,30 @@ class Update:
             fraction_with_gradients = mixed[gradient_indices.start - self._words.scalars]
             mixed[gradient_indices] = fraction_with_gradients * self._message[gradient_indices]
             return
-        factor = self._factors(group)[GRADIENTS]
-        for at in range(gradient_indices.start, gradient_indices.stop, PIECE):
-            piece = slice(at, min(gradient_indices.stop, at + PIECE))
-            own_gradients = self._message[piece]
-            # Subtract the gradient as `mask` has rounded it.
-            mixed[piece] += own_gradients - np.rint(own_gradients * factor) / factor
+        factors = self._factors(group)
+        for run in self._words.for_group(group).runs:
+            if run.kind != GRADIENTS or run.has_remainders or run.is_remainder:
+                continue
+            factor = factors[run.scale]
+            for at in range(run.values.start, run.values.stop, PIECE):
+                piece = slice(at, min(run.values.stop, at + PIECE))
+                own_gradients = self._message[piece]
+                # Subtract the gradient as `mask` has rounded it.
+                mixed[piece] += own_gradients - np.rint(own_gradients * factor) / factor
 
     def _factors(self, group: Sequence[Term]) -> list[np.float32]:
-        """Return, for each section, the factor by which this member multiplies its update before
+        """Return, for each unit, the factor by which this member multiplies its update before
         rounding. It is the member's fraction of the total weight, divided by the unit. So the plain
         sum of all members' words is the weighted mean, in units.
         """
         weight = Fraction(group[self.place_in(group)].weight)
         weight_fraction = float(weight / sum(Fraction(term.weight) for term in group))
-        factors = [np.float32(weight_fraction / unit) for unit in self._words.units(group)]
-        if self._words.has_gradient_section and not _sums_gradients(group):
-            factors[GRADIENTS] = np.float32(0)
+        words = self._words.for_group(group)
+        factors = [np.float32(weight_fraction / unit) for unit in words.units(group)]
+        if words.has_gradient_section and not _sums_gradients(group):
+            for scale, stretch in enumerate(words.scales):
+                if stretch.kind == GRADIENTS:
+                    factors[scale] = np.float32(0)
         return factors
 
     def sketch(self) -> tuple[float, ...]:
@@ -321,7 +201,8 @@ class Update:
     def place_in(self, group: Sequence[Term]) -> int:
         """Return the index of this update's term in the group. Raises SumFailed without one."""
         for number, term in enumerate(group):
-            if (term.key, tuple(term.exponents)) == (self.key, self.exponents):
+            has_own_tensors = term.tensor_exponents in (None, self.tensor_exponents)
+            if (term.key, tuple(term.exponents)) == (self.key, self.exponents) and has_own_tensors:
                 return number
         raise SumFailed("the group does not have this peer's key and exponents")
 
@@ -381,7 +262,7 @@ def check_group(group: Sequence[Term], *, kinds: int = 2) -> None:
             raise SumFailed("a member's weight is out of range")
         if len(term.exponents) != kinds or not all(
             type(exponent) is int and sums.MIN_EXPONENT <= exponent <= sums.MAX_EXPONENT
-            for exponent in term.exponents
+            for exponent in (*term.exponents, *(term.tensor_exponents or ()))
         ):
             raise SumFailed("a member's exponent is out of range")
     if min(len({term.key for term in group}), len({term.member for term in group})) < len(group):
@@ -397,7 +278,9 @@ def _streams(
     # The masks depend on a hash of the context and of the whole group. So they cancel only if all
     # members agree on all of it.
     terms = [(term.member, term.key, float(term.weight), term.exponents) for term in group]
-    sum_id = hashlib.sha256(msgpack.packb([context, terms])).digest()
+    tensor_exponents = [term.tensor_exponents for term in group]
+    of_tensors = tensor_exponents if sums.is_fine(tensor_exponents) else []
+    sum_id = hashlib.sha256(msgpack.packb([context, terms, *of_tensors])).digest()
     try:
         streams = mask_streams(secret, [term.key for term in group], own, sum_id)
     except ValueError:
@@ -436,6 +319,7 @@ def add_mean(
 ) -> None:
     """Write the joint model plus the group's mean update to `out`, which may be `joint`. Raises
     SumFailed, before it changes anything."""
+    words = words.for_group(group)
     check_slices(slices, words)
     units = [np.float32(unit) for unit in words.units(group)]
     scratch = np.empty(PIECE, np.float32)
@@ -443,8 +327,12 @@ def add_mean(
         for stretch in words.stretches(number, len(slices)):
             mean = scratch[: stretch.values.stop - stretch.values.start]
             mean[:] = data[stretch.place].view(stretch.word)[: len(mean)]
-            mean *= units[stretch.kind]
-            np.add(joint[stretch.values], mean, out=out[stretch.values])
+            mean *= units[stretch.scale]
+            if stretch.is_remainder:  # these come after the words of their values
+                mean *= 2.0**-REMAINDER_BITS
+                out[stretch.values] += mean
+            else:
+                np.add(joint[stretch.values], mean, out=out[stretch.values])
 
 
 def next_joint(

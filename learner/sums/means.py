@@ -24,7 +24,8 @@ from learner.protocol.means import ITEM_BYTES, MAX_INTEGER, DtypeCounts, MeanSte
 from learner.protocol.messages import Message
 from learner.protocol.shared_memory import Pool
 from learner.sums import masked_sum
-from learner.sums.masked_sum import PIECE, Bytes, SumFailed, Update, Words
+from learner.sums.masked_sum import Bytes, SumFailed, Update
+from learner.sums.words import PIECE, Words
 
 # numpy's type for each of the caller's types. numpy has no bfloat16, so it is stored as uint16: the
 # upper half of a float32.

@@ -6,6 +6,7 @@ Personal layers and frozen weights are left out.
 from __future__ import annotations
 
 import hashlib
+import math
 
 import numpy as np
 import torch
@@ -13,8 +14,9 @@ from torch import Tensor
 from torch.nn.functional import pad
 
 from learner.algorithms.base import Algorithm
-from learner.model.fragments import take
-from learner.sums.masked_sum import PIECE, Words
+from learner.model.fragments import Ranges, take
+from learner.model.vector import Layout
+from learner.sums.words import PIECE, Words
 
 VARIANCE = "running_var"  # the buffer of torch's normalisation layers
 
@@ -37,8 +39,10 @@ class JointValues:
         # that, because gradients get 16-bit words with their own unit.
         gradients = message.int8_count
         # `message.exact` counts the buffers and scalars, which always get 32-bit words.
-        self.words = Words(message.values, message.exact, bits, gradients, len(algorithm.scalars))
         self._ranges = fragments.ranges(1)
+        tensors = _parameter_sizes(layout, self._ranges)
+        scalars = len(algorithm.scalars)
+        self.words = Words(message.values, message.exact, bits, gradients, scalars, tensors)
         self._is_whole = fragments.values == layout.dimension
         self._variances = torch.empty(0, dtype=torch.long)  # their places in a message
         if fragments.exact:  # the number of exchanged buffer values
@@ -60,8 +64,8 @@ class JointValues:
     def mend(self, joint: Tensor) -> None:
         """Clamp to 0 the variances in `joint`, float32 [m], that rounding has made negative.
 
-        A layer adds its epsilon before it takes the square root, but that may be too little: the
-        unit follows from the largest change of all buffers.
+        A layer adds its epsilon before it takes the square root, but that may be too little: a
+        coarse unit follows from the largest change of all buffers.
         """
         joint[self._variances] = joint[self._variances].clamp_min(0)
 
@@ -77,3 +81,14 @@ class JointValues:
                 # may have 0 where they have −0, and must get the same digest.
                 digest.update(np.add(piece, np.float32(0), out=scratch[: len(piece)]).data)
         return digest.hexdigest()
+
+
+def _parameter_sizes(layout: Layout, ranges: Ranges) -> tuple[int, ...]:
+    """Return the sizes of the parameters that lie in these ranges of the vector, in their order."""
+    sizes = []
+    start = 0
+    for entry in layout.entries[: layout.parameters]:
+        stop = start + math.prod(entry.shape)
+        sizes.append(sum(max(0, min(stop, part.stop) - max(start, part.start)) for part in ranges))
+        start = stop
+    return tuple(filter(None, sizes))

@@ -17,17 +17,19 @@ import msgspec
 from learner.job.damping import UNDAMPED
 from learner.job.sections.plan import MAX_FIXED_ROUNDS, OUTER_RULE_SINCE
 from learner.job.secure_sums import SUM_PLANS_SINCE
-from learner.protocol.sums import KEY_BYTES
+from learner.protocol.sums import KEY_BYTES, MAX_TENSOR_EXPONENTS
 from overlay.wire.codec import Packed, since
 
 MAX_HEARD = 32  # the most members in `GroupTerms.hears`, from which a peer chooses a group
 MAX_EXPONENTS = 16
+TENSOR_EXPONENTS_SINCE = 26
 MAX_EXPONENT = 2048  # beyond the exponents of float64
 MAX_TEXT = 128
 MAX_TIME_S = 1e6
 ANY_SPAN = 0  # in a standing: the sender takes the span of the others
 
 Ids = Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_HEARD)]
+TensorExponents = Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_TENSOR_EXPONENTS)]
 
 
 class Joint(Packed, frozen=True, order=True):
@@ -61,6 +63,7 @@ class Ready(Packed, frozen=True):
     - `max_span`: the most rounds that the member's turns may have.
     - `steps_s`, `sum_s`: its usual times for a round's steps and for a sum; 0 if they are unknown,
       or the run has no plan (`daemon.job.sums.planner`).
+    - `tensor_exponents`: the same as `exponents` for each large tensor (`learner.sums.words`).
     """
 
     key: bytes
@@ -71,6 +74,7 @@ class Ready(Packed, frozen=True):
     max_span: Annotated[int, msgspec.Meta(ge=1, le=MAX_FIXED_ROUNDS), since(SUM_PLANS_SINCE)] = 1
     steps_s: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIME_S), since(SUM_PLANS_SINCE)] = 0.0
     sum_s: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIME_S), since(SUM_PLANS_SINCE)] = 0.0
+    tensor_exponents: Annotated[TensorExponents | None, since(TENSOR_EXPONENTS_SINCE)] = None
 
     def __post_init__(self) -> None:
         if len(self.key) != KEY_BYTES:

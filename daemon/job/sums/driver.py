@@ -240,7 +240,8 @@ class Driver:
 def _can_be_masked(ready: Ready, job: Job) -> bool:
     """Whether the learner accepts a member's weight and exponents. Without this check, one member
     could make every sum fail."""
-    in_range = all(MIN_EXPONENT <= exponent <= MAX_EXPONENT for exponent in ready.exponents)
+    exponents = (*ready.exponents, *(ready.tensor_exponents or ()))
+    in_range = all(MIN_EXPONENT <= exponent <= MAX_EXPONENT for exponent in exponents)
     # There is one exponent for the weights and one for the buffers. scaffold adds its gradients.
     kinds = 3 if job.algorithm.name == SCAFFOLD else 2
     return in_range and len(ready.exponents) == kinds and 1 <= ready.weight <= MAX_WEIGHT

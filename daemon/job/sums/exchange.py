@@ -182,7 +182,8 @@ class SumExchange:
             number=number,
             key=offered.key,
             sizes={
-                members: commands.slice_bytes(self._setup.configured.message_bytes, members)
+                commands.slice_bytes(message_bytes, members)
+                for message_bytes in (self._setup.configured.message_bytes, offered.coarse_bytes)
                 for members in range(MIN_MEMBERS, MAX_MEMBERS + 1)
             },
             on_event=driver.handle,
@@ -237,7 +238,12 @@ class SumExchange:
         local = self._local
         weight = local.sizes.own if weighs_records(self._job) else 1
         ready = Ready(
-            offered.key, float(weight), offered.exponents, offered.counts, round(trained.damping, 2)
+            offered.key,
+            float(weight),
+            offered.exponents,
+            offered.counts,
+            round(trained.damping, 2),
+            tensor_exponents=offered.tensor_exponents,
         )
         self.planner.on_steps(trained.local_s, is_idle=trained.is_idle)
         ready = self.planner.with_times(ready, offered.max_span)
@@ -271,12 +277,14 @@ class SumExchange:
         # Check the group against the owner's approval before anything is masked.
         if problem := self._close_approval(mask, repeats=bool(offered.repeats)):
             return problem
-        incoming.on_group(mask)
+        is_fine = commands.is_fine([ready.tensor_exponents for ready in mask.members.values()])
+        message_bytes = self._setup.configured.message_bytes if is_fine else offered.coarse_bytes
+        incoming.on_group(mask, commands.slice_bytes(message_bytes, len(mask.members)))
         masked_at = trio.current_time()
 
         # A `Term` describes one member's summand.
         group = tuple(
-            commands.Term(peer, ready.key, ready.weight, tuple(ready.exponents))
+            commands.Term(peer, ready.key, ready.weight, ready.exponents, ready.tensor_exponents)
             for peer, ready in mask.members.items()
         )
         command = commands.Mask(number, self._setup.run, group)

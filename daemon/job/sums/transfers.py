@@ -26,7 +26,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 
 import trio
@@ -145,7 +145,7 @@ class Incoming:
         run: str,
         number: int,
         key: bytes,
-        sizes: Mapping[int, int],
+        sizes: Collection[int],
         on_event: Callable[[Event], None],
         wake: Callable[[], None],
     ) -> None:
@@ -153,7 +153,7 @@ class Incoming:
 
         - `number`: the round.
         - `key`: the public key of this peer's update.
-        - `sizes`: the size of a slice in bytes, for each possible number of members.
+        - `sizes`: the sizes in bytes that a slice has in any of the possible groups.
         - `on_event`: gets the events `Arrived` and `Failed`, once the group is known.
         - `wake`: called when all shares, or all slices, have arrived.
         """
@@ -167,6 +167,7 @@ class Incoming:
         self._wake = wake
         self.received_bytes = 0  # this count is complete only after `close`
         self._mask: MaskForGroup | None = None  # the agreed group; None until `on_group`
+        self._size_bytes = 0  # of that group's slices
         # By kind, and then by member.
         self._pieces: dict[str, dict[str, Piece]] = {SHARE: {}, SLICE: {}}
 
@@ -178,9 +179,11 @@ class Incoming:
                     pieces[peer] = Piece()
                     self._nursery.start_soon(self._fetch, peer, kind, pieces[peer])
 
-    def on_group(self, mask: MaskForGroup) -> None:
-        """Set the agreed group, and check the blobs that have arrived before."""
+    def on_group(self, mask: MaskForGroup, size_bytes: int) -> None:
+        """Set the agreed group with the size of its slices, and check the blobs that have arrived
+        before."""
         self._mask = mask
+        self._size_bytes = size_bytes
         for pieces in self._pieces.values():
             for peer in pieces.keys() - mask.members.keys():
                 pieces.pop(peer).scope.cancel()
@@ -289,9 +292,9 @@ class Incoming:
         """
         mask = self._mask
         if mask is not None and offer.layout == mask.sum_digest:
-            has_slice_size = offer.size_bytes == self._sizes[len(mask.members)]
+            has_slice_size = offer.size_bytes == self._size_bytes
         else:
-            has_slice_size = offer.size_bytes in self._sizes.values()
+            has_slice_size = offer.size_bytes in self._sizes
         if not has_slice_size:
             raise Unfit(SIZE, f"{offer.size_bytes} bytes offered are no slice of this sum")
 
@@ -316,7 +319,7 @@ class Incoming:
         """Tell the agreement if a member's blobs are complete, or belong to another group."""
         if (mask := self._mask) is None:
             return
-        expected = mask.sum_digest, self._sizes[len(mask.members)]
+        expected = mask.sum_digest, self._size_bytes
         offers = [offer for pieces in self._pieces.values() if (offer := pieces[peer].offer)]
         if any((offer.layout, offer.size_bytes) != expected for offer in offers):
             self._on_event(Failed((peer,)))

@@ -75,7 +75,8 @@ class Member:
         self.done = self.ask(messages.RunLocal(round, **options))
         assert self.sent == b""
         self.offer = self.ask(sums.OfferSum(round))
-        return sums.Term(self.name, self.offer.key, weight, self.offer.exponents)
+        offer = self.offer
+        return sums.Term(self.name, offer.key, weight, offer.exponents, offer.tensor_exponents)
 
     def mask(self, round, group, run="run"):
         """The shares for all members of the group."""

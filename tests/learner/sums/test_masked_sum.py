@@ -8,7 +8,8 @@ import pytest
 
 from learner.protocol import sums
 from learner.sums import masked_sum
-from learner.sums.masked_sum import PIECE, SumFailed, Update, Words, next_joint
+from learner.sums.masked_sum import SumFailed, Update, next_joint
+from learner.sums.words import MAX_SMALL_VALUES, PIECE, Words
 
 
 def updates_of(members, values, bits=32):
@@ -151,3 +152,59 @@ def test_gradients_are_summed_only_if_all_members_with_an_update_have_them(third
     assert mean[-1] == (3 if are_summed else 0)
     if not are_summed:
         np.testing.assert_allclose(mixed[:, -1], 2 / 3 * messages[:, -1], rtol=1e-6)
+
+
+LARGE = MAX_SMALL_VALUES + 1
+
+
+@pytest.mark.parametrize("bits", [16, 32])
+@pytest.mark.parametrize("members", [3, 16])
+def test_each_tensor_keeps_its_precision_beside_far_larger_ones(bits, members):
+    tensors = (LARGE, 3, 5, PIECE + 7, 1, LARGE)
+    scales = np.repeat([1e3, 1e-2, 1e6, 1e-9, 1e-1, 1.0], tensors)
+    buffers = [3e9, 2e4, 1.0, 1e-2]  # the squares of unequal features
+    scales = np.concatenate([scales, buffers, scales / 1e4])
+    words = Words(len(scales), len(buffers), bits, sum(tensors), tensors=tensors)
+    draws = np.random.default_rng(3).normal(size=(members, len(scales)))
+    messages = (draws * scales).astype(np.float32)
+    mean, mixed = sum_with_gradients(messages, words)
+    assert (abs(mean - messages.mean(0)) / scales).max() < members * 2.0**-11
+    assert (abs(mixed - messages.mean(0)) / scales).max() < members * 2.0**-11
+    coarse, _ = sum_with_gradients(messages, words.coarse)
+    assert (abs(coarse - messages.mean(0)) / scales).max() > 0.3
+
+
+def test_no_exponent_is_that_of_a_small_tensor():
+    words = Words(LARGE + 3, exact=1, tensors=(1, LARGE, 1))
+    message = np.ones(words.values, np.float32)
+    told = set()
+    for small in (0.0, 1e-6, 0.7):
+        message[0] = small
+        update = Update(message, np.zeros_like(message), words)
+        told.add((update.exponents, update.tensor_exponents))
+    assert told == {((1, 1), (1,))}
+
+
+def test_a_member_without_exponents_for_tensors_makes_the_sum_coarse():
+    words = Words(LARGE + 2, tensors=(LARGE, 2))
+    messages = np.random.default_rng(4).normal(size=(3, words.values)).astype(np.float32)
+    joint = np.zeros(words.values, np.float32)
+    layouts = (words, words, words.coarse)
+    updates = [Update(message, joint, own) for message, own in zip(messages, layouts, strict=True)]
+    group = [update.term(str(at)) for at, update in enumerate(updates)]
+    shares = [update.mask(group, b"") for update in updates]
+    slices = [
+        masked_sum.add_shares([row[at] for row in shares], at, words.coarse) for at in range(3)
+    ]
+    mean = np.empty_like(joint)
+    masked_sum.add_mean(joint, slices, group, words, mean)
+    np.testing.assert_array_equal(mean, next_joint(messages, joint, words.coarse))
+
+
+def test_the_exponents_of_very_many_tensors_fit_into_a_note():
+    count = sums.MAX_TENSOR_EXPONENTS
+    words = Words(2 * count * LARGE, gradient_count=count * LARGE, tensors=(LARGE,) * count)
+    messages = np.random.default_rng(5).normal(size=(3, words.values)).astype(np.float32)
+    assert len(Update(messages[0], messages[1], words).tensor_exponents) == count
+    mean, _ = sum_with_gradients(messages, words)
+    assert abs(mean - messages.mean(0)).max() < 1e-3

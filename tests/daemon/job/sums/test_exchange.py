@@ -19,6 +19,7 @@ from tests.daemon.test_slow_lines import Lines, rows_of
 
 pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
 ROUNDS, MODEL_BYTES = 6, 2600
+WORDS_BYTES = 2 * MODEL_BYTES  # all its tensors are small, so each value has a remainder
 ALL_ROUNDS = list(range(1, ROUNDS + 1))
 
 
@@ -82,8 +83,8 @@ async def test_all_members_have_the_same_bits_after_each_round_and_true_metrics(
             assert all(torch.equal(peer.model(), three[0].model()) for peer in three)
         await finish(three)
         a, b, c = three
-        size = 2 * 2 * slice_bytes(MODEL_BYTES, 3)
-        assert size < 2 * MODEL_BYTES
+        size = 2 * 2 * slice_bytes(WORDS_BYTES, 3)
+        assert size < 2 * WORDS_BYTES
         for number, row in zip(ALL_ROUNDS, rows_of(a), strict=True):
             assert (row["round"], row["mixed"], row["missing"]) == (number, 2, 0)
             assert row["weights"] == pytest.approx({b.id: 1 / 3, c.id: 1 / 3}, abs=1e-5)
@@ -240,7 +241,7 @@ async def test_only_its_members_get_a_part_of_a_sum_also_after_the_run(peers, jo
             return await peer.overlay.fetch(a.id, run, stream, 1, check=lambda offer: None)
 
         offer, _ = await fetch(b, stream_of(SLICE, keys[b.id]))
-        assert offer.size_bytes == slice_bytes(MODEL_BYTES, 3)
+        assert offer.size_bytes == slice_bytes(WORDS_BYTES, 3)
         for peer, stream in (
             (c, stream_of(SLICE, keys[b.id])),
             (b, stream_of(SHARE, keys[b.id])),
