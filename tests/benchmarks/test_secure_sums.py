@@ -18,7 +18,7 @@ def test_each_size_of_words_is_held_against_the_unmasked_run_of_the_same_seed():
 
 @pytest.mark.parametrize(("wire", "models"), [("fp32", 1.5), ("bf16", 0.75)])
 def test_bytes_are_given_in_fp32_models(wire, models):
-    assert models < secure_sums.in_the_laboratory(4, wire, 10_000) < models + 0.01
+    assert models < secure_sums.in_the_laboratory(4, wire, 2_000_000) < models + 0.01
 
 
 @pytest.mark.parametrize("words", ["heart", "cnn --data /", "byte", "bytes --seeds 1"])

@@ -62,7 +62,10 @@ def groups_of(job, **conditions):
     ],
     ids=str,
 )
-def test_the_sums_give_the_unmasked_mean_but_for_their_words(secure, changes, wire, least, most):
+def test_the_sums_give_the_unmasked_mean_but_for_their_words(
+    secure, changes, wire, least, most, monkeypatch
+):
+    monkeypatch.setattr("learner.sums.words.MAX_SMALL_VALUES", 3)  # so that some tensors are large
     job = secure(**changes)
     peers, plain = build(with_wire(job, wire)), build(unmasked(job))
     for _ in range(job.training.rounds):
@@ -77,9 +80,9 @@ def test_random_masks_leave_the_same_bits_for_the_same_seed(secure):
     assert torch.equal(run(secure()).models, run(secure()).models)
 
 
-@pytest.mark.parametrize(("wire", "share"), [("fp32", 8 + 32), ("bf16", 4 + 32)])
+@pytest.mark.parametrize(("wire", "share"), [("fp32", 16 + 32), ("bf16", 12 + 32)])
 def test_a_peer_sends_a_share_and_a_slice_to_each_other_one(secure, wire, share):
-    """The model has six values, and each share ends with 32 bytes of zeros."""
+    """The model has six values with remainders, and each share ends with 32 bytes of zeros."""
     job = secure(partition={"parts": 3}, training={"merge": "end"})
     outcome = run(with_wire(job, wire))
     assert outcome.bytes_sent == 4 * 2 * 2 * share
