@@ -25,7 +25,13 @@ from ignite.handlers import ParamScheduler
 from gossipd.attaching import attach
 from gossipd.peer import Peer
 from gossipd.script.terminal import say
-from gossipd.trainers.run import NOT_JOINT, proposed_steps, tell_run_length, wait_for_joint_model
+from gossipd.trainers.run import (
+    NOT_JOINT,
+    proposed_steps,
+    return_with_joint_model,
+    tell_run_length,
+    wait_for_joint_model,
+)
 from gossipd.trainers.schedules import Schedule, can_follow
 
 
@@ -71,6 +77,10 @@ class GossipHandler:
         """Reset the state, because a trainer may run several times."""
         self._has_begun = False
         self._schedules = []
+        # The script has added all its handlers by now, and this one has to run after them.
+        if engine.has_event_handler(self._on_return, Events.COMPLETED):
+            engine.remove_event_handler(self._on_return, Events.COMPLETED)
+        engine.add_event_handler(Events.COMPLETED, self._on_return)
 
     def _begin(self, engine: Any) -> None:
         """Attach to the daemon, and wait until the first round begins."""
@@ -174,6 +184,9 @@ class GossipHandler:
                 "the final checkpoint (save_final, Events.COMPLETED) is the joint model. Earlier"
                 " ones, such as the best by a metric, may be this owner's own"
             )
+
+    def _on_return(self, engine: Any) -> None:
+        return_with_joint_model(self.peer, suspect="another handler")
 
     def _on_exception(self, engine: Any, error: BaseException) -> None:
         """Leave the run, also if the process lives on, as a notebook's does after Ctrl-C."""

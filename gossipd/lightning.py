@@ -13,14 +13,18 @@ import math
 from collections.abc import Mapping, Sized
 from typing import TYPE_CHECKING, Any
 
+import torch
+
 from gossipd.attaching import attach
 from gossipd.installing import install_command
 from gossipd.peer import Peer
 from gossipd.script.terminal import say
+from gossipd.script.turns.joint_model import has_same_shapes
 from gossipd.trainers import evaluation
 from gossipd.trainers.run import (
     NOT_JOINT,
     proposed_steps,
+    return_with_joint_model,
     tell_of_best,
     tell_run_length,
     wait_for_joint_model,
@@ -29,6 +33,10 @@ from gossipd.trainers.schedules import Schedule, can_follow
 
 # Marks a checkpoint of a Trainer whose max_epochs or max_steps `_raise_limits` may have raised.
 RAISED_LIMITS_KEY = "gossipd_by_clock"
+HAS_OWN_COPY = (
+    "{} keeps a copy of the model, which is not exchanged and differs between owners. The Trainer's"
+    " checkpoints and validations may have that copy, but fit returns with the joint model"
+)
 
 
 def _callback_of_both_packages() -> type:
@@ -70,6 +78,7 @@ class GossipCallback(Callback):
         self._ends_in_batch = False
         # By the path and score of each ModelCheckpoint's best file: whether it has a joint model.
         self._is_joint_at: dict[tuple[str, float], bool] = {}
+        self._copying_callbacks = ""  # the names of other callbacks with a copy of the model
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
         """Reset the state, because a Trainer may fit several times."""
@@ -106,6 +115,9 @@ class GossipCallback(Callback):
             tell_run_length(
                 peer, wanted_steps=self._wanted_step_count, resumed_at=resumed_at, remedy=remedy
             )
+            self._copying_callbacks = ", ".join(_callbacks_with_copy(trainer, pl_module))
+            if self._copying_callbacks:
+                say(HAS_OWN_COPY.format(self._copying_callbacks))
         if peer.finished:
             _stop(trainer)
         for config in trainer.lr_scheduler_configs if peer.is_in_job else ():
@@ -156,8 +168,10 @@ class GossipCallback(Callback):
     def on_save_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
         """Mark a checkpoint that may lie beyond the Trainer's own limits, and remember whether a
         new best one has a joint model."""
+        # A callback with a copy of the model may save that in place of the module's weights.
+        is_joint = self.peer is not None and not self._copying_callbacks and self.peer.is_joint
         for best in _best_checkpoints(trainer):
-            self._is_joint_at.setdefault(best, self.peer is not None and self.peer.is_joint)
+            self._is_joint_at.setdefault(best, is_joint)
         if self._original_limits is not None:
             checkpoint[RAISED_LIMITS_KEY] = True
 
@@ -195,7 +209,8 @@ class GossipCallback(Callback):
             tell_of_best(path, is_joint=self._is_joint_at.get((path, score), False))
         # A ModelCheckpoint is sure to have the joint model only if it saves every epoch, and the
         # model has arrived before the last epoch's end.
-        if any(not self._ends_in_batch or not _saves_last_epoch(saver) for saver in savers):
+        is_older = any(not self._ends_in_batch or not _saves_last_epoch(one) for one in savers)
+        if is_older and not self._copying_callbacks:  # these would change a new checkpoint too
             load = "callback.peer.load_best() and " if self._options.get("best") else ""
             say(
                 "the module has the joint model, but ModelCheckpoint's files may be older ones of"
@@ -204,10 +219,11 @@ class GossipCallback(Callback):
 
     def on_fit_end(self, trainer: Any, pl_module: Any) -> None:
         """Attach if that has not happened: a Trainer that is resumed after its last epoch does not
-        begin to train."""
+        begin to train. Then undo what other callbacks have done to the joint model."""
         if not self._has_begun and trainer.global_step:
             self.on_train_start(trainer, pl_module)
             self.on_train_end(trainer, pl_module)
+        return_with_joint_model(self.peer, suspect=self._copying_callbacks or "another callback")
 
     def on_exception(self, trainer: Any, pl_module: Any, exception: BaseException) -> None:
         """Leave the run, also if the process lives on, as a notebook's does after Ctrl-C."""
@@ -231,6 +247,21 @@ def _attach_defaults(trainer: Any, pl_module: Any) -> dict[str, Any]:
         "optimizer": trainer.optimizers,
         "tokenizer": next((tokenizer for tokenizer in tokenizers if tokenizer is not None), None),
     }
+
+
+def _callbacks_with_copy(trainer: Any, pl_module: Any) -> list[str]:
+    """Name the callbacks that hold another module of the same shapes, as weight averaging does."""
+    return [
+        type(callback).__name__
+        for callback in trainer.callbacks
+        if any(_is_copy(value, pl_module) for value in vars(callback).values())
+    ]
+
+
+def _is_copy(value: Any, pl_module: Any) -> bool:
+    if not isinstance(value, torch.nn.Module) or not has_same_shapes(value, pl_module):
+        return False
+    return next(value.parameters()) is not next(pl_module.parameters())
 
 
 def _epoch_steps(trainer: Any) -> float:

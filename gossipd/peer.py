@@ -9,8 +9,9 @@ The script may still call it afterwards. A peer that trains *alone* has no daemo
 Rules kept here:
 - if `attach` was given the optimizer, gossipd counts the optimizer's steps. Otherwise, it counts
   the calls of `Peer.step`;
-- the exchange happens right after a turn's last optimizer step, or in the call of `Peer.step` that
-  follows it, if the script makes such calls;
+- the exchange happens in the call of `Peer.step` that follows a turn's last optimizer step. If the
+  script makes no such calls, it happens when all optimizers of that iteration have stepped, and
+  never within a backward pass;
 - a private script (`gossipd.private`) calls `may_step` before each step;
 - a peer that has left its job keeps no reference to the model, so the model is freed when the
   script drops it. Only with the argument `best`, it keeps one for `load_best`.
@@ -20,6 +21,7 @@ from __future__ import annotations
 
 import math
 import warnings
+import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -27,6 +29,7 @@ from typing import Any
 from gossipd.client import laboratory_folder
 from gossipd.parts import part
 from gossipd.script.correction.gradients import WholeTurnCorrection
+from gossipd.script.hooks.backward_pass import call_outside_backward
 from gossipd.script.hooks.compiler import hide_methods, is_capturing
 from gossipd.script.hooks.later_steps import claim_steps, watch_later_steps
 from gossipd.script.hooks.optimizers import Optimizers
@@ -38,6 +41,7 @@ from gossipd.script.metrics.evaluations import Evaluations, LateEvaluations, Met
 from gossipd.script.metrics.late_reports import LateReports
 from gossipd.script.model.late_edits import LateEdits
 from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.optimization.slow_weights import find_copies
 from gossipd.script.processes.process_peers import forget
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Refused
@@ -46,6 +50,7 @@ from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment, Connection
 from gossipd.script.turns.driver import Turns
 from gossipd.script.turns.handover import Handover
+from gossipd.script.turns.joint_model import FinalModel, check_at_exit
 
 # Warn after this many calls of `step` without an optimizer step. By then, GradScaler's scale has
 # fallen by a factor of 10**30.
@@ -148,6 +153,9 @@ class Peer:
         evaluations = Evaluations(evaluate, trained.modules, ranks, counts_records=chooses_best)
         candidates = Candidates(trained)
         self._candidates = candidates if chooses_best else None
+        self._model_for_best = trained if chooses_best else None
+        self._ranks = ranks
+        self._in_trainer = in_trainer
         turns = Turns(
             self,
             connection,
@@ -165,9 +173,12 @@ class Peer:
         self._training: _Training | None = _Training(
             trained, optimizers, handover, connection, evaluations, turns, late_edits
         )
-        # The values of `is_joint` and `steps_done` after the peer has left.
-        self._is_final_model_joint = False
+        # After the peer has left: its joint model, if it has got one, and what the script has done.
+        self._final_model: FinalModel | None = None
+        self._has_stepped_after_end = False
         self._final_steps = 0
+        self._final_optimizers: list[weakref.ref[Any]] = []
+        check_at_exit(None)  # the script may use the model of its last run again
         # Whether a hook on the optimizer reports the steps that the script takes after the peer has
         # left. Without that hook, each call of `step` counts as such a step.
         self._sees_later_steps = False
@@ -286,6 +297,13 @@ class Peer:
         self._refuse_if_captured()
         self._turns.steps.taken += steps
         self._calls_since_optimizer_step = 0
+        assert training.optimizers is not None
+        if not training.optimizers.is_iteration_open:
+            call_outside_backward(self._after_iteration)
+
+    def _after_iteration(self) -> None:
+        if (training := self._training) is None:
+            return
         # A script that has called `step` after its previous optimizer step will probably do so
         # again. Leave the exchange to that call, which brings the loss. Otherwise exchange here.
         if self.is_in_job and not self._was_step_called:
@@ -300,17 +318,19 @@ class Peer:
         """
         self._refuse_if_replaced()
         self._late_reports = None
-        self._is_final_model_joint = False
+        self._has_stepped_after_end = True
+        check_at_exit(None)  # the next warning says it
         if self.finished:
             self._end_warnings.on_step_after_end()
 
     @property
     def is_joint(self) -> bool:
-        """Whether the model has the averaged weights now, without later steps of this script. Ask
+        """Whether the model has the averaged weights now, without later steps or other changes. Ask
         it in `evaluate` or after `step`, before you keep a best model. Always true without a
         network."""
         if self._training is None:
-            return self._is_final_model_joint
+            final = None if self._has_stepped_after_end else self._final_model
+            return final is not None and final.fingerprint.matches()
         is_joint = self._is_alone or self._turns.is_joint
         if is_joint is None:  # an older daemon does not say it
             warnings.warn(CANNOT_TELL_JOINT, stacklevel=2)
@@ -344,13 +364,32 @@ class Peer:
             return
         self._final_steps = training.turns.steps_done
         # With an older daemon, `turns.is_joint` is None. Its final model counts as joint.
-        self._is_final_model_joint = self.finished and training.turns.is_joint is not False
+        if self.finished and training.turns.is_joint is not False:
+            self._take_final_model(training.trained, training.handover.reload_final)
         self._training = None
         forget(self)  # takes it off the list of peers that the process ends at its exit
         if training.optimizers is not None:
             optimizers = training.optimizers.all  # the last one is the one whose steps count
             self._sees_later_steps = runs_hooks(optimizers[-1])
             watch_later_steps(optimizers, training.trained.modules, self._on_later_step)
+            if self._candidates is not None:
+                self._final_optimizers = list(map(weakref.ref, training.optimizers.with_wrappers))
+
+    def _take_final_model(self, trained: TrainedModel, reload: Callable[[], None] | None) -> None:
+        """Note that the script has the joint model with which it should end."""
+        will_restore = self._in_trainer and bool(trained.modules)
+        self._final_model = FinalModel(trained, self._ranks, reload if will_restore else None)
+        self._has_stepped_after_end = False
+        if laboratory_folder() is None:
+            check_at_exit(self._final_model)
+
+    def restore_final_model(self) -> bool:
+        """For a trainer's callback, when the trainer returns: load the joint model again if other
+        callbacks have changed the weights since the run's end. Returns whether they had."""
+        if self._final_model is None or not self._final_model.restore():
+            return False
+        self._has_stepped_after_end = False
+        return True
 
     def _refuse_if_captured(self) -> None:
         if not self._is_alone and is_capturing():
@@ -385,7 +424,9 @@ class Peer:
         if self._training is not None:
             self._turns.local.metrics.add(figures)
         elif self.finished and self._late_reports is not None:
-            self._late_reports.send(figures)
+            is_changed = self._final_model is not None and not self.is_joint
+            if not is_changed:
+                self._late_reports.send(figures)
 
     def wait(self) -> None:
         """Train no further, and return when the job is finished, with the network's final model.
@@ -409,7 +450,14 @@ class Peer:
         if self.best is None:
             say(NO_BEST)
             return None
+        assert self._model_for_best is not None
+        # Otherwise `optimizer.eval()` would move the best model towards the last one.
+        alive = [reference() for reference in self._final_optimizers]
+        copies = find_copies(optimizer for optimizer in alive if optimizer is not None)
         self._candidates.load_best()
+        for copy in copies:
+            copy.make_equal()
+        self._take_final_model(self._model_for_best, self._candidates.load_best)
         self._late_reports = None  # later metrics do not describe the run's final model
         return self.best
 

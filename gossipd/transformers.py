@@ -31,6 +31,7 @@ from gossipd.trainers import evaluation
 from gossipd.trainers.run import (
     ENDLESS_STEPS,
     proposed_steps,
+    return_with_joint_model,
     tell_of_best,
     tell_run_length,
     wait_for_joint_model,
@@ -220,6 +221,10 @@ class GossipCallback(TrainerCallback):
                 say("the Trainer's checkpoints are older than the joint model: call save_model()")
         if self.peer is not None and wants_best:
             self.peer.load_best()
+        # The Trainer is going through its list of callbacks, so a new one comes after all others.
+        if (trainer := evaluation.running_trainer(state)) is not None:
+            callbacks = trainer.callback_handler.callbacks
+            callbacks.append(_LastCallback(self.peer, callbacks))
 
     def _step(self, args: Any, control: Any, loss: float | None) -> None:
         """Report a step to the peer. After the last step, make the Trainer evaluate and save the
@@ -244,6 +249,18 @@ class GossipCallback(TrainerCallback):
             self._is_load_best_disabled = True
             if not self._options.get("best"):  # otherwise `on_train_end` loads the owners' choice
                 say("load_best_model_at_end is not applied: all owners end with the joint model")
+
+
+class _LastCallback(TrainerCallback):
+    """Runs once, when all other callbacks have seen the end of the training."""
+
+    def __init__(self, peer: Peer | None, callbacks: list[Any]) -> None:
+        self._peer = peer
+        self._callbacks = callbacks
+
+    def on_train_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
+        self._callbacks.remove(self)
+        return_with_joint_model(self._peer)
 
 
 class _RunSchedule:

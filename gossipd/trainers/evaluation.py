@@ -29,15 +29,20 @@ def with_plain_best(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
     return {**options, "best": re.sub(f"^([+-]?){prefix}", r"\1", best)}
 
 
+def running_trainer(state: Any) -> Any:
+    """Find Hugging Face's Trainer with this state on the call stack, or return None. A callback
+    gets no reference to it."""
+    callers = (caller.frame.f_locals.get("self") for caller in inspect.stack(context=0))
+    return next((caller for caller in callers if getattr(caller, "state", None) is state), None)
+
+
 def of_transformers(state: Any, *, for_best: bool = False) -> Evaluate | None:
     """Return `evaluate` for the running Trainer with this state. `for_best` adds the records.
 
     Returns None if nothing needs it, or if the Trainer has no evaluation set."""
     if laboratory_folder() is None and not for_best:
         return None
-    # A callback gets no reference to its Trainer, so search the call stack for it.
-    callers = (caller.frame.f_locals.get("self") for caller in inspect.stack(context=0))
-    trainer = next((caller for caller in callers if getattr(caller, "state", None) is state), None)
+    trainer = running_trainer(state)
     if trainer is None or trainer.eval_dataset is None:
         return None
 

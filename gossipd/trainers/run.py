@@ -1,7 +1,8 @@
 """Relates a trainer's number of steps to the run's length, and waits for the end of the run.
 
 A callback calls `proposed_steps` before it attaches, `tell_run_length` after it has attached, and
-`wait_for_joint_model` when the trainer has stopped.
+`wait_for_joint_model` when the trainer has stopped. `return_with_joint_model` comes after all other
+callbacks, which may still change the weights.
 
 Rules kept here:
 - a trainer never takes more steps than its script wants. If its steps end before the run does, or
@@ -24,6 +25,11 @@ if TYPE_CHECKING:
 NOT_JOINT = (
     "the model in this script is NOT the network's final one. To get that, start the script again"
     " beside its daemon, or use gossipctl model export when the run has ended"
+)
+RESTORED = (
+    "{} has replaced the joint model by other weights after the run's end, such as an average of"
+    " this owner's own. The model has the joint weights again, but the trainer's last checkpoints"
+    " and validations may have the others. Save the model's state_dict now"
 )
 # At least this many steps or epochs mean "train until the job ends", and are not used as the run's
 # length. The manual of 0.1.0 advised such numbers.
@@ -119,3 +125,13 @@ def wait_for_joint_model(peer: Peer) -> None:
     if not peer.finished:
         peer.close()
         say(f"training has ended without the network: {NOT_JOINT}")
+
+
+def return_with_joint_model(peer: Peer | None, *, suspect: str = "another callback") -> None:
+    """Undo what other callbacks have done to the weights since the run's end, and say so."""
+    if peer is None or not peer.restore_final_model():
+        return
+    if peer.is_joint:
+        say(RESTORED.format(suspect))
+    else:  # the daemon has gone on to another model
+        say(f"{suspect} has changed the weights after the run's end: {NOT_JOINT}")

@@ -19,7 +19,7 @@ import functools
 import sys
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -29,6 +29,7 @@ CALL_ATTRIBUTE = "_compiled_call_impl"  # if a module has it, `__call__` calls o
 _lock = threading.Lock()
 _watched_classes = Counter[type]()  # for each class, the number of open `_divert_class` blocks
 _watchers: dict[int, OnCall] = {}  # by the id of the module
+_class_watchers: dict[int, Callable[[Any], None]] = {}  # by the id of the thread
 
 
 def _is_loaded() -> bool:
@@ -104,14 +105,36 @@ def keeping_graph_outputs() -> Iterator[None]:
 def watching_calls(module: Any, on_call: OnCall) -> Iterator[None]:
     """During the block, pass the arguments of each call of a torch module to `on_call`. This misses
     calls from within a compiled graph."""
-    passed_over(_report_and_call)
-    is_compiled_in_place = vars(module).get(CALL_ATTRIBUTE) is not None  # by `module.compile()`
     _watchers[id(module)] = uncompiled(on_call)
     try:
-        with _divert_instance(module) if is_compiled_in_place else _divert_class(type(module)):
+        with _divert(module):
             yield
     finally:
         _watchers.pop(id(module), None)
+
+
+@contextlib.contextmanager
+def watching_classes(modules: Sequence[Any], on_call: Callable[[Any], None]) -> Iterator[None]:
+    """During the block, pass a module to `on_call` before this thread calls it: one of these, or
+    another of their classes. This misses calls from within a compiled graph."""
+    _class_watchers[threading.get_ident()] = uncompiled(on_call)
+    try:
+        with contextlib.ExitStack() as stack:
+            for module in modules:
+                stack.enter_context(_divert(module))
+            yield
+    finally:
+        _class_watchers.pop(threading.get_ident(), None)
+
+
+def _divert(module: Any) -> contextlib.AbstractContextManager[None]:
+    """Make a module's calls go through `_report_and_call`, once."""
+    passed_over(_report_and_call)
+    compiled = vars(module).get(CALL_ATTRIBUTE)  # by `module.compile()`
+    if compiled is None:
+        return _divert_class(type(module))
+    is_diverted = getattr(compiled, "func", None) is _report_and_call
+    return contextlib.nullcontext() if is_diverted else _divert_instance(module)
 
 
 @contextlib.contextmanager
@@ -154,7 +177,10 @@ def _report_and_call(module: Any, /, *arguments: Any, _compiled: Any = None, **o
     """
     import torch
 
-    if not torch.compiler.is_dynamo_compiling() and id(module) in _watchers:
-        _watchers[id(module)]([*arguments, *options.values()])
+    if not torch.compiler.is_dynamo_compiling():
+        if id(module) in _watchers:
+            _watchers[id(module)]([*arguments, *options.values()])
+        if (on_call := _class_watchers.get(threading.get_ident())) is not None:
+            on_call(module)
     call = module._call_impl if _compiled is None else _compiled  # noqa: SLF001
     return call(*arguments, **options)

@@ -13,8 +13,10 @@ Rules kept here:
 - a fused optimizer is called even for a step that GradScaler skips, and only the device knows that
   it was skipped. So such a step is reported too. The skipped steps are counted on the device, and
   the caller subtracts them when a turn seems to be complete (`take_skipped`);
-- of several nests, the last is the *counted* one, and only its steps are reported. Otherwise, an
-  exchange between a GAN's two steps would change weights that the next backward pass needs;
+- of several nests, the last is the *counted* one, and only its steps count. An exchange between two
+  steps of one iteration would change weights that the second still needs. So the iteration is open
+  until the *followers* have stepped too: the nests that first step after the counted one, and have
+  followed each of its steps since;
 - an optimizer that the script makes later replaces the known optimizer of the same weights.
 """
 
@@ -86,6 +88,10 @@ class Optimizers:
         self._known = weakref.WeakSet(self.with_wrappers)
         # For each unknown optimizer: the steps that it has begun since the last counted step.
         self._streaks: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
+        # The ids of the followers' outermost optimizers. Before the first step, any may be one.
+        self._followers = {id(nest[0]) for nest in self._nests[:-1]}
+        self._awaited: set[int] = set()  # the followers that have yet to step in this iteration
+        self._has_counted = False  # whether the counted nest has taken a step
         self._has_streaks = False  # whether `_streaks` has entries; cheaper to read in each step
 
     @property
@@ -102,6 +108,11 @@ class Optimizers:
     def is_in_step(self) -> bool:
         """Whether a step has begun and not ended."""
         return self._is_perturbed or bool(self._stepping)
+
+    @property
+    def is_iteration_open(self) -> bool:
+        """Whether further optimizers are expected to step after the last counted step."""
+        return bool(self._awaited)
 
     @property
     def may_be_captured(self) -> bool:
@@ -122,10 +133,16 @@ class Optimizers:
         return {name: ", ".join(dict.fromkeys(texts)) for name, texts in values.items()}
 
     def on_step(self, callback: Callable[[int], None]) -> None:
-        """Call `callback` after each step, with the number of steps since its last call. This does
-        not keep the object of a bound method alive."""
+        """Call `callback` after each step, with the number of steps since its last call, and with 0
+        when followers have closed an iteration. This does not keep the object of a bound method
+        alive."""
         self._callback = weakly(callback)
         self._watch(self._nests[-1])
+        for outermost, *_ in self._nests[:-1]:
+            if runs_hooks(outermost):
+                hook_steps(outermost, None, self._after_other_step)
+            elif hasattr(outermost, "step"):
+                hook_method(outermost, "step", None, self._after_other_step)
         # Register the hooks now, and not at the first step. Hooks that the script adds later then
         # run after the exchange in `callback`, and see the mixed weights.
         for optimizer in filter(runs_hooks, self.with_wrappers):
@@ -240,7 +257,19 @@ class Optimizers:
         if self._has_streaks:
             self._streaks.clear()
             self._has_streaks = False
+        self._has_counted = True
+        self._followers -= self._awaited  # these have not followed the previous step
+        self._awaited = self._followers.copy()
         self._callback(steps)
+
+    def _after_other_step(self, optimizer: Any, *_: Any) -> None:
+        """The hook after the step of a nest that is not counted."""
+        if not self._has_counted:
+            self._followers.discard(id(optimizer))
+        elif id(optimizer) in self._awaited:
+            self._awaited.remove(id(optimizer))
+            if not self._awaited and self._callback is not None:
+                self._callback(0)
 
 
 def _initial_settings(optimizer: Any) -> dict[str, list[str]]:

@@ -99,7 +99,7 @@ def runs_hooks(optimizer: Any) -> bool:
     return is_hooked and "_optimizer_step_post_hooks" in vars(optimizer)
 
 
-def hook_steps(optimizer: Any, before: Method, after: Method | None = None) -> None:
+def hook_steps(optimizer: Any, before: Method | None, after: Method | None = None) -> None:
     """Add a pre-hook and a post-hook, unless the optimizer has them already. They get the arguments
     of torch's step hooks. They are pending until `update_hooks` registers them.
     """
@@ -110,10 +110,12 @@ def hook_steps(optimizer: Any, before: Method, after: Method | None = None) -> N
             hooks.append(_Hook(weak_method(method), is_before))
 
 
-def hook_method(optimizer: Any, name: str, before: Method, after: Method | None = None) -> None:
+def hook_method(
+    optimizer: Any, name: str, before: Method | None, after: Method | None = None
+) -> None:
     """Wrap the optimizer's method `name`, which runs no hooks, so that `before` and `after` are
     called around it with the optimizer. The wrapper is a bound method too, as torch's schedulers
-    need. It is removed when the object of `before` is freed.
+    need. It is removed when the object of these methods is freed.
     """
     original = getattr(optimizer, name)
     # `original` is usually a bound method from the class. But other code may have set an attribute
@@ -122,13 +124,14 @@ def hook_method(optimizer: Any, name: str, before: Method, after: Method | None 
     is_bound = getattr(original, "__self__", None) is optimizer
     is_of_class = name not in vars(optimizer)
     function = original.__func__ if is_bound else original
-    call_before = uncompiled(weakly(before))
+    call_before = None if before is None else uncompiled(weakly(before))
     call_after = None if after is None else uncompiled(weakly(after))
     reference = weakref.ref(optimizer)
 
     @functools.wraps(function)
     def surrounded(self: Any, *arguments: Any, **options: Any) -> Any:
-        call_before(self)
+        if call_before is not None:
+            call_before(self)
         result = function(*((self, *arguments) if is_bound else arguments), **options)
         if call_after is not None:
             call_after(self)
@@ -144,8 +147,9 @@ def hook_method(optimizer: Any, name: str, before: Method, after: Method | None 
             setattr(hooked, name, types.MethodType(function, hooked) if is_bound else function)
 
     setattr(optimizer, name, types.MethodType(passed_over(surrounded), optimizer))
-    assert inspect.ismethod(before)
-    weakref.finalize(before.__self__, restore)
+    hook = before or after
+    assert inspect.ismethod(hook)
+    weakref.finalize(hook.__self__, restore)
 
 
 def weak_method(method: Any) -> Callable[[], Method | None]:

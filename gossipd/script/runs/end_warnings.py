@@ -11,7 +11,7 @@ from gossipd.script.terminal import say
 TRAINS_ON = (
     "this script trains on after the job's end, so its model is no longer the joint one. Leave the"
     " loop when peer.finished is true (for Keras and skorch: gossipd manual scripts), or use"
-    " gossipctl model export"
+    " gossipctl model export. With several optimizers, call peer.step() after the last one's step"
 )
 BY_CLOCK = (
     "the job's rounds go by the clock, so this machine may manage more or fewer than this script's"

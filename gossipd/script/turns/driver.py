@@ -111,7 +111,7 @@ class Turns:
         # follows it, or it begins with the steps of the previous overlap.
         self._is_planned_turn = False
         # These three decide `is_joint`. The script has the joint model if the last model that it
-        # loaded from shared memory was joint, and its weights have no step of its own since then.
+        # loaded from shared memory was joint, and its weights have not changed since then.
         self._is_shared_joint: bool | None = False  # None if the daemon is too old to tell
         self._shows_shared_model = False  # true while an evaluation hides the overlap's steps
         self._dropped_steps = 0  # this turn's steps that were lost when the model was replaced
@@ -222,7 +222,10 @@ class Turns:
     def is_joint(self) -> bool | None:
         """Whether the script's weights are a joint model; None if the daemon is too old to tell."""
         has_own_steps = self.steps.taken > self._dropped_steps and not self._shows_shared_model
-        return False if has_own_steps else self._is_shared_joint
+        # The comparison waits for the device, so it comes last.
+        if has_own_steps or self._is_shared_joint is False or not self._handover.loaded.matches():
+            return False
+        return self._is_shared_joint
 
     def has_done_turn(self) -> bool:
         """Check whether the script is in a turn, and has taken all its steps. Without a learner
@@ -393,7 +396,7 @@ class Turns:
             case Refuse(reason):
                 raise Refused(reason)
             case Finish(reason):
-                self._handover.finish()
+                self._handover.finish(self._connection.attachment)
                 self._finish(reason)
             case Do.CHECK_LAYERS:
                 self._add_unfrozen_layers()
@@ -415,7 +418,7 @@ class Turns:
         Steps that the script has taken during the overlap are left out.
         """
         if self._state.phase is not Phase.EXCHANGING or not self.steps.taken:
-            return self._evaluations.answer_together()
+            return self._score()
         segments = self._attachment.segments
         return self._evaluate_vector(segments.model if segments else None)
 
@@ -427,9 +430,13 @@ class Turns:
         with self._handover.showing(self._attachment, vector):
             self._shows_shared_model = True
             try:
-                return self._evaluations.answer_together()
+                return self._score()
             finally:
                 self._shows_shared_model = False
+
+    def _score(self) -> Message:
+        with self._handover.evaluating():
+            return self._evaluations.answer_together()
 
     def _begin_turn(self, turn: Turn) -> None:
         """Leaves the job and raises Refused if the script is private and the job is not."""

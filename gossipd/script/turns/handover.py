@@ -15,22 +15,30 @@ step, new tensors that no optimizer has, and an optimizer that overwrites the mi
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.correction.gradients import GradientCorrection, WholeTurnCorrection
 from gossipd.script.guard.outliers import ScriptGuard
 from gossipd.script.guard.recovery import Recovery
 from gossipd.script.hooks.optimizers import Optimizers, weights_in
+from gossipd.script.model.fingerprint import Fingerprint
 from gossipd.script.model.tensors import Ranges, Weights
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.model.unshared import UnsharedWatcher
-from gossipd.script.optimization.slow_weights import make_equal, moving_along
+from gossipd.script.optimization.slow_weights import (
+    find_copies,
+    hiding_copies,
+    make_equal,
+    moving_along,
+)
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Message
 from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment
+from gossipd.script.turns.joint_model import ScoreCheck
 
 if TYPE_CHECKING:
     import torch
@@ -79,6 +87,11 @@ class Handover:
         self._correction: GradientCorrection | WholeTurnCorrection | None = correction
         # Whether any turn has had an overlap. Until then, the segment `sent` takes no memory.
         self._has_overlap = False
+        self.loaded = Fingerprint()
+        """The trained weights as gossipd has last loaded them."""
+        self.reload_final: Callable[[], None] | None = None
+        """After `finish`: loads the run's final model again, from the shared memory."""
+        self._score_check = ScoreCheck(trained)
         self._check_replaced()  # this first call only fills `_optimized_ids`
 
     @property
@@ -251,6 +264,19 @@ class Handover:
             sent[:] = mixed  # later changes are relative to this model
         self._mixing_samples = (before, self._weights.sample())
         self._idle_sample = None
+        self.loaded = self._fingerprint()
+
+    def _fingerprint(self) -> Fingerprint:
+        """Leave out what no optimizer trains: a script updates an attached average, or its buffers,
+        whenever it likes."""
+        weights = self._trained.exchanged_parameters()
+        optimized_ids = weights_in(self._all_optimizers)
+        optimized = [weight for weight in weights if id(weight) in optimized_ids]
+        return Fingerprint(optimized or weights)
+
+    @property
+    def _all_optimizers(self) -> list[Any]:
+        return [] if self._optimizers is None else self._optimizers.with_wrappers
 
     def forget_mixing(self) -> None:
         """Do not check the next step against the last `apply`. That has only shortened the script's
@@ -264,14 +290,28 @@ class Handover:
         own = None if vector is None else memoryview(bytearray(vector.nbytes))
         self._weights.write(own, buffers=buffers)
         self._weights.replace(vector, buffers=buffers)
+        loaded = self.loaded
+        self.loaded = self._fingerprint()
         try:
             yield
         finally:
             self._weights.replace(own, buffers=buffers)
+            self.loaded = loaded
 
-    def finish(self) -> None:
+    @contextmanager
+    def evaluating(self) -> Iterator[None]:
+        """See to it that this block scores the current weights, or else warn."""
+        with hiding_copies(self._all_optimizers), self._score_check.watching(self._fingerprint()):
+            yield
+
+    def finish(self, attachment: Attachment | None) -> None:
         """Give the optimizers' copies of the weights the final values, and leave the job."""
-        make_equal(self._optimizers)
+        for copy in find_copies(self._all_optimizers):
+            copy.make_equal()
+        if attachment is not None:
+            model = attachment.segments.model if attachment.segments else None
+            buffers = attachment.welcome.exchanges_buffers
+            self.reload_final = partial(self._weights.replace, model, buffers=buffers)
         self.leave()
 
     def leave(self) -> None:

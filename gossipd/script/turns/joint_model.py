@@ -1,0 +1,130 @@
+"""Checks the claim that a script has the joint model against the script's actual weights.
+
+gossipd knows which model it has loaded, but other libraries change weights without a step: they
+swap in a moving average, or the second sequence of a schedule-free optimizer. So each loaded model
+leaves a `Fingerprint`, which is compared wherever the joint model is claimed:
+- in `peer.is_joint`;
+- in an evaluation, whose scores are stored for the joint model and choose the best one;
+- when a trainer returns, which gets the joint model back;
+- when the script exits.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from gossipd.script.hooks.compiler import watching_classes
+from gossipd.script.model.fingerprint import Fingerprint, have_equal_values
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.terminal import say
+
+SCORES_OTHER_WEIGHTS = (
+    "WARNING: evaluate {}, such as a moving average (EMA) of this owner's own. So its scores are"
+    " NOT those of the joint model, and `best` chooses by them. Score the model as it is, or attach"
+    " the average with the model (gossipd manual scripts)"
+)
+SWAPS = "loads other weights into the model"
+CALLS_COPY = "calls a copy of the model that has other weights"
+CHANGED_AFTER_END = (
+    "the weights were changed after the run's end, as by loading a moving average (EMA) or a"
+    " checkpoint. A model that this script has saved since is NOT the joint one. Save before that"
+    " change, or use gossipctl model export"
+)
+
+# The final model of this process's last run, until the script attaches again or trains on.
+_checked_at_exit = Fingerprint()
+
+
+class ScoreCheck:
+    """Warns, once, if `evaluate` scores other weights than those that it was called for."""
+
+    def __init__(self, trained: TrainedModel) -> None:
+        self._trained = trained
+        self._has_warned = False
+
+    @contextlib.contextmanager
+    def watching(self, expected: Fingerprint) -> Iterator[None]:
+        """Compare the weights at the model's first call in this block, and after the block."""
+        if self._has_warned:
+            yield
+            return
+        models = self._trained.modules
+        called: dict[int, Any] = {}  # the modules of the models' classes, by id
+        is_swapped = False
+
+        def on_call(module: Any) -> None:
+            nonlocal is_swapped
+            if id(module) not in called and module in models:
+                is_swapped = is_swapped or not expected.matches()
+            called[id(module)] = module
+
+        with watching_classes(models, on_call):
+            yield
+        if is_swapped or not expected.matches():
+            self._warn(SWAPS)
+        elif _calls_only_copy(list(called.values()), models):
+            self._warn(CALLS_COPY)
+
+    def _warn(self, finding: str) -> None:
+        self._has_warned = True
+        say(SCORES_OTHER_WEIGHTS.format(finding))
+
+
+def _calls_only_copy(called: list[Any], models: list[Any]) -> bool:
+    """Whether no part of the models was called, but a module of their shapes with other values."""
+    own_ids = {id(part) for model in models for part in model.modules()}
+    if any(id(module) in own_ids for module in called):
+        return False
+    return any(
+        has_same_shapes(module, model)
+        and not have_equal_values(module.parameters(), model.parameters())
+        for module in called
+        for model in models
+    )
+
+
+def has_same_shapes(module: Any, other: Any) -> bool:
+    """Whether two torch modules have parameters of the same shapes, in the same order."""
+    shapes = [weight.shape for weight in module.parameters()]
+    return shapes == [weight.shape for weight in other.parameters()]
+
+
+class FinalModel:
+    """The joint model that a script has after its run: the last one, or the best one."""
+
+    def __init__(
+        self, trained: TrainedModel, ranks: Ranks, reload: Callable[[], None] | None = None
+    ) -> None:
+        """The script has the model now. `reload` loads it again, and is kept until `restore`."""
+        self.fingerprint = Fingerprint(trained.exchanged())
+        self._restoring = None if reload is None else (reload, ranks)
+
+    def restore(self) -> bool:
+        """Load the model again if the weights have changed, and return whether they had. Only the
+        first call does that. All processes call this."""
+        if self._restoring is None:
+            return False
+        reload, ranks = self._restoring
+        self._restoring = None
+        if ranks.all(self.fingerprint.matches()):
+            return False
+        reload()
+        return True
+
+
+def check_at_exit(final: FinalModel | None) -> None:
+    """Choose the model that the script should still have when it exits."""
+    global _checked_at_exit
+    _checked_at_exit = Fingerprint() if final is None else final.fingerprint
+
+
+@atexit.register
+def warn_if_changed() -> None:
+    """Tell the owner if the script no longer has the final model."""
+    with contextlib.suppress(RuntimeError):  # a GPU that has failed cannot be read
+        if not _checked_at_exit.matches():
+            say(CHANGED_AFTER_END)

@@ -1,0 +1,224 @@
+"""The claim of a joint model is checked against the weights, whoever has changed them."""
+
+import copy
+
+import pytest
+import torch
+from torch import nn
+from torch.optim import SGD
+
+import gossipd
+from gossipd.script.model.fingerprint import Fingerprint
+from gossipd.script.optimization.slow_weights import find_copies
+from gossipd.script.turns.joint_model import check_at_exit, warn_if_changed
+from learner.protocol.messages import ChooseCandidate, Evaluate, KeepCandidate, ScoreCandidate
+
+WIDTH = 32
+
+
+@pytest.fixture(autouse=True)
+def _no_check_at_exit():
+    yield
+    check_at_exit(None)
+
+
+def new_model():
+    model = nn.Linear(WIDTH, 1, bias=False)
+    model.weight.data = torch.arange(WIDTH).float()[None] * 8
+    return model
+
+
+def score(model):
+    return {"sum": model(torch.ones(1, WIDTH)).item(), "records": 30}
+
+
+def loop(peer, model, optimizer, after=lambda: None):
+    while not peer.finished:
+        model.weight.grad = torch.ones(1, WIDTH)
+        optimizer.step()
+        peer.step()
+        after()
+    return peer
+
+
+def run_and_choose_first(learner, script, folder):
+    """Train two rounds beside a neighbour at 0, and choose the first round's model."""
+    learner.configure(rounds=2)
+    _, sent = learner.round(1, torch.zeros(WIDTH))
+    learner.ask(Evaluate())
+    kept, _ = learner.ask(KeepCandidate("1", ()))
+    learner.round(2, torch.zeros(WIDTH))
+    again, _ = learner.ask(ScoreCandidate("1", kept.sha256))
+    learner.ask(ChooseCandidate("1", kept.sha256, str(folder / "best"), 1, "sum", 2.0, ("ann",)))
+    learner.finish()
+    return script.ended(), sent / 2, (kept.score, again.score)
+
+
+class TwoSequences(SGD):
+    """Keeps a second sequence under `key`, and moves the weights away from it to evaluate."""
+
+    def __init__(self, model, key):
+        super().__init__(model.parameters(), lr=1)
+        self.weight = model.weight
+        self.key = key
+        self.train_mode = True
+
+    def step(self):
+        assert self.train_mode
+        state = self.state[self.weight]
+        state[self.key] = self.weight.detach() - 3
+        self.weight.data -= 1
+
+    def eval(self):
+        if self.train_mode:
+            self.weight.data.lerp_(self.state[self.weight][self.key], -1.0)
+        self.train_mode = False
+
+    def train(self):
+        if not self.train_mode:
+            self.weight.data.lerp_(self.state[self.weight][self.key], 0.5)
+        self.train_mode = True
+
+
+@pytest.mark.parametrize("trains_again", [True, False])
+def test_an_optimizers_other_sequence_is_neither_scored_nor_saved(
+    learner, training, folder, capsys, trains_again
+):
+    model = new_model()
+    optimizer = TwoSequences(model, "z")
+
+    def evaluate():
+        optimizer.eval()
+        metrics = score(model)
+        if trains_again:
+            optimizer.train()
+        return metrics
+
+    def train():
+        peer = gossipd.attach(model, optimizer, evaluate=evaluate, best="+sum")
+        return loop(peer, model, optimizer)
+
+    peer, best, scores = run_and_choose_first(learner, training(train), folder)
+    assert scores == (best.sum().item(),) * 2
+    peer.load_best()
+    optimizer.eval()
+    assert torch.equal(model.weight[0], best)
+    assert peer.is_joint
+    assert "WARNING" not in capsys.readouterr().err
+
+
+def test_a_copy_under_an_unknown_key_ends_as_the_joint_model(learner, training):
+    model = new_model()
+    optimizer = TwoSequences(model, "shadow")
+    script = training(lambda: loop(gossipd.attach(model, optimizer), model, optimizer))
+    learner.configure(rounds=1)
+    _, sent = learner.round(1, model.weight.detach()[0] + 10)
+    learner.finish()
+    peer = script.ended()
+    joint = model.weight.detach().clone()
+    optimizer.eval()
+    assert not torch.equal(joint[0], sent)
+    assert torch.equal(model.weight, joint)
+    assert peer.is_joint
+
+
+@pytest.mark.parametrize(
+    ("kind", "keys"),
+    [("ASGD", {"ax"}), ("AdamW", set()), ("Adagrad", set()), ("Rprop", set()), ("NAdam", set())],
+)
+def test_only_a_copy_of_the_weights_is_taken_for_one(kind, keys):
+    torch.manual_seed(0)
+    model = nn.Linear(16, 16)
+    optimizer = getattr(torch.optim, kind)(model.parameters())
+    for _ in range(3):
+        model(torch.randn(4, 16)).square().mean().backward()
+        optimizer.step()
+    assert {found.key for found in find_copies([optimizer])} == keys
+
+
+def swapping(model, average):
+    own = model.weight.detach().clone()
+    model.weight.data.copy_(average.weight)
+    metrics = score(model)
+    model.weight.data.copy_(own)
+    return metrics
+
+
+def leaving_it_loaded(model, average):
+    model.load_state_dict(average.state_dict())
+    return {"sum": 1.0, "records": 30}
+
+
+@pytest.mark.parametrize(
+    ("evaluate", "warning"),
+    [
+        (swapping, "loads other weights into the model"),
+        (leaving_it_loaded, "loads other weights into the model"),
+        (lambda model, average: score(average), "calls a copy of the model"),
+        (lambda model, average: score(copy.deepcopy(model)), None),
+        (lambda model, average: score(average) | score(model), None),
+    ],
+    ids=["swap", "load", "copy", "equal copy", "teacher"],
+)
+def test_an_evaluation_of_other_weights_is_named_once(
+    learner, training, folder, capsys, evaluate, warning
+):
+    model, average = new_model(), new_model()
+    optimizer = SGD(model.parameters(), lr=1)
+
+    def train():
+        options = {"evaluate": lambda: evaluate(model, average), "best": "+sum"}
+        return loop(gossipd.attach(model, optimizer, **options), model, optimizer)
+
+    run_and_choose_first(learner, training(train), folder)
+    warnings = [line for line in capsys.readouterr().err.splitlines() if "WARNING" in line]
+    assert [warning in line for line in warnings] == ([True] if warning else [])
+
+
+def test_changed_weights_are_not_joint_during_the_run_or_after_it(learner, training, capsys):
+    model = new_model()
+    optimizer = SGD(model.parameters(), lr=1)
+    answers = []
+
+    def train():
+        def ask():
+            before = peer.is_joint
+            model.weight.data += 1
+            changed = peer.is_joint
+            model.weight.data -= 1
+            answers.append((before, changed, peer.is_joint))
+
+        peer = gossipd.attach(model, optimizer)
+        return loop(peer, model, optimizer, ask)
+
+    script = training(train)
+    learner.configure(rounds=2)
+    for number in (1, 2):
+        learner.round(number, torch.zeros(WIDTH))
+    learner.finish()
+    script.ended()
+    assert answers == [(False, False, False), (True, False, True)] * 2
+    warn_if_changed()
+    assert "NOT the joint one" not in capsys.readouterr().err
+    model.load_state_dict(new_model().state_dict())
+    warn_if_changed()
+    assert "NOT the joint one" in capsys.readouterr().err
+
+
+def test_a_fingerprint_notices_other_values_but_no_other_form():
+    torch.manual_seed(0)
+    model = nn.Conv2d(32, 32, 3)
+    model.bias.data[0] = -torch.inf
+    fingerprint = Fingerprint(model.parameters())
+    model.to(memory_format=torch.channels_last).bfloat16()
+    assert fingerprint.matches()
+    model.weight.data.neg_()  # which keeps all norms
+    assert not fingerprint.matches()
+    del model
+    assert fingerprint.matches()
+
+
+def test_taking_a_fingerprint_reads_no_value():
+    """A tensor on the device "meta" has none, so that would raise."""
+    weights = [torch.empty(100, 100, device="meta").t(), torch.empty(3, device="meta")]
+    assert Fingerprint(weights).matches()
