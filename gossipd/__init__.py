@@ -6,6 +6,7 @@ other packages, because scripts often have their own modules called `cli` or `le
 
     peer = gossipd.attach(model)          # then peer.step(loss=loss) after each optimizer step
     config = gossipd.config(lr=0.01)      # the values of the experiment that the leader runs
+    folder = gossipd.run_folder()         # for the checkpoints of that experiment's run
     index, count = gossipd.part()         # in a trial on one machine: this owner's part of the data
     daemon = gossipd.connect()            # then daemon.call("train.status")
     daemon = gossipd.start("alice")       # the same, for a new daemon with this data directory
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from gossipd.script.metrics.best_model import BestModel
     from gossipd.script.protocol import NotRunning, Refused
     from gossipd.script.runs.config import config
+    from gossipd.script.runs.identity import run_folder
     from gossipd.starting import StartedDaemon, start
     from gossipd.totals import total
 
@@ -54,6 +56,7 @@ __all__ = [
     "connect",
     "load",
     "part",
+    "run_folder",
     "split",
     "start",
     "total",
@@ -77,6 +80,7 @@ _MODULES = {
     "connect": "daemon",
     "load": "exports.loading",
     "part": "parts",
+    "run_folder": "script.runs.identity",
     "split": "parts",
     "start": "starting",
     "total": "totals",

@@ -22,9 +22,9 @@ from typing import Any
 from ignite.engine import Events
 from ignite.handlers import ParamScheduler
 
-from gossipd.attaching import attach
 from gossipd.peer import Peer
 from gossipd.script.terminal import say
+from gossipd.trainers.checkpoints import attach_trainer
 from gossipd.trainers.run import (
     NOT_JOINT,
     proposed_steps,
@@ -105,7 +105,11 @@ class GossipHandler:
             defaults["steps"] = proposed_steps(
                 self._wanted_steps, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
             )
-        peer = self.peer = attach(model, optimizer, in_trainer=True, **defaults | self._options)
+        # Ignite's checkpoints cannot have the run's key: an engine that expected it would refuse
+        # those without it.
+        options = defaults | self._options | {"optimizer": optimizer}
+        peer, _ = attach_trainer(model, options, resumed_at=resumed_at)
+        self.peer = peer
         # This call counts no step. It tells the peer that `step` follows each optimizer step. Then
         # even the first exchange is left to `step`, which brings the batch's loss.
         peer.step()

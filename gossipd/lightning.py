@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any
 
 import torch
 
-from gossipd.attaching import attach
 from gossipd.installing import install_command
 from gossipd.peer import Peer
 from gossipd.script.terminal import say
 from gossipd.script.turns.joint_model import has_same_shapes
 from gossipd.trainers import evaluation
+from gossipd.trainers.checkpoints import RUN_KEY, attach_trainer
 from gossipd.trainers.run import (
     NOT_JOINT,
     proposed_steps,
@@ -78,6 +78,7 @@ class GossipCallback(Callback):
         self._ends_in_batch = False
         # By the path and score of each ModelCheckpoint's best file: whether it has a joint model.
         self._is_joint_at: dict[tuple[str, float], bool] = {}
+        self._run_key = ""  # of the run that has trained the Trainer's state; '' if it is unknown
         self._copying_callbacks = ""  # the names of other callbacks with a copy of the model
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
@@ -104,7 +105,10 @@ class GossipCallback(Callback):
             defaults["steps"] = proposed_steps(
                 self._wanted_step_count, resumed_at=resumed_at, epochs=epochs
             )
-        peer = self.peer = attach(pl_module, in_trainer=True, **defaults | self._options)
+        peer, self._run_key = attach_trainer(
+            pl_module, defaults | self._options, resumed_at=resumed_at, resumed_key=self._run_key
+        )
+        self.peer = peer
         # This call counts no step. It tells the peer that `step` follows each optimizer step. Then
         # even the first exchange is left to `step`, which brings the batch's loss.
         peer.step()
@@ -166,8 +170,9 @@ class GossipCallback(Callback):
             _stop(trainer)
 
     def on_save_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
-        """Mark a checkpoint that may lie beyond the Trainer's own limits, and remember whether a
-        new best one has a joint model."""
+        """Note the checkpoint's run, and whether it may lie beyond the Trainer's own limits.
+        Remember whether a new best one has a joint model."""
+        checkpoint[RUN_KEY] = self._run_key
         # A callback with a copy of the model may save that in place of the module's weights.
         is_joint = self.peer is not None and not self._copying_callbacks and self.peer.is_joint
         for best in _best_checkpoints(trainer):
@@ -176,7 +181,9 @@ class GossipCallback(Callback):
             checkpoint[RAISED_LIMITS_KEY] = True
 
     def on_load_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
-        """Raise the limits again, or Lightning would refuse to resume beyond them."""
+        """Read the checkpoint's run. Raise the limits again, or Lightning would refuse to resume
+        beyond them."""
+        self._run_key = checkpoint.get(RUN_KEY, "")
         if checkpoint.get(RAISED_LIMITS_KEY):
             self._raise_limits(trainer, checkpoint["epoch"], checkpoint["global_step"])
 

@@ -20,7 +20,6 @@ from typing import Any
 import torch
 from transformers import TrainerCallback, get_scheduler
 
-from gossipd.attaching import attach
 from gossipd.client import locate
 from gossipd.peer import Peer
 from gossipd.script.processes.process_peers import is_alone
@@ -28,6 +27,7 @@ from gossipd.script.processes.ranks import current_ranks
 from gossipd.script.runs.run_length import goes_by_clock
 from gossipd.script.terminal import say
 from gossipd.trainers import evaluation
+from gossipd.trainers.checkpoints import RUN_KEY, attach_trainer
 from gossipd.trainers.run import (
     ENDLESS_STEPS,
     proposed_steps,
@@ -92,7 +92,15 @@ class GossipCallback(TrainerCallback):
         self._can_exceed_own_steps = state.max_steps >= ENDLESS_STEPS
         scheduled_steps = self._restore_max_steps(args, state, loader)
         defaults = self._attach_defaults(args, state, context)
-        peer = self.peer = attach(context["model"], in_trainer=True, **defaults | self._options)
+        # The Trainer saves `stateful_callbacks` in each checkpoint, and has loaded it from there.
+        peer, run_key = attach_trainer(
+            context["model"],
+            defaults | self._options,
+            resumed_at=state.global_step,
+            resumed_key=state.stateful_callbacks.get(RUN_KEY, ""),
+        )
+        self.peer = peer
+        state.stateful_callbacks[RUN_KEY] = run_key
         # After a call of `step`, the peer leaves an exchange to the next such call. So call it now:
         # then even the first exchange waits until `on_log` has the turn's loss.
         peer.step()

@@ -32,8 +32,13 @@ def with_plain_best(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
 def running_trainer(state: Any) -> Any:
     """Find Hugging Face's Trainer with this state on the call stack, or return None. A callback
     gets no reference to it."""
-    callers = (caller.frame.f_locals.get("self") for caller in inspect.stack(context=0))
-    return next((caller for caller in callers if getattr(caller, "state", None) is state), None)
+    # A list of frames would include this one, and that cycle would keep the Trainer alive.
+    frame = inspect.currentframe()
+    while frame is not None and (frame := frame.f_back) is not None:
+        caller = frame.f_locals.get("self")
+        if getattr(caller, "state", None) is state:
+            return caller
+    return None
 
 
 def of_transformers(state: Any, *, for_best: bool = False) -> Evaluate | None:

@@ -82,7 +82,7 @@ def _copied(samples: list[Tensor]) -> tuple[Tensor, ...]:
     """Copy samples of one device and dtype with a single kernel."""
     import torch
 
-    return torch.cat(samples).split([len(sample) for sample in samples])
+    return torch.split(torch.cat(samples), [len(sample) for sample in samples])
 
 
 def _differs(now: Tensor, earlier: Tensor) -> Tensor:

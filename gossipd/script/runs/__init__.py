@@ -3,6 +3,7 @@
 Start reading at `connecting` and `finding`. `run_length` fits the template of a new run to the
 script. `config` implements `gossipd.config`, with `arguments`, `config_values` and `credentials`.
 `config_consent` asks before a config with a possible secret is sent.
+`identity` names the run before `attach`, for its folder and its checkpoints.
 `first_model` and `end_warnings` warn the owner at a run's beginning and end.
 
 Only the leader's script submits runs. The script of every other peer is a *follower*. A *plain
