@@ -7,52 +7,46 @@ import pytest
 from gossipd.script.protocol import Refused
 from gossipd.script.runs import config_consent
 
-DOUBTFUL = {"model_key": "Llama-3.2-1B-Instruct-4bit"}
-CREDENTIAL = {"hf_token": "swordfish"}
+KEYS = ["model_key", "hf_token"]
 
 
 @pytest.fixture
 def confirm(monkeypatch):
-    """confirm(config, reply) gives what was said. Without a reply, there is no terminal."""
+    """confirm(keys, reply) gives what was said. Without a reply, there is no terminal.
+    `confirm.allowed` has the keys that the daemon was told to allow."""
 
-    def run(config, reply=None, *, current=None, earlier=None):
-        answers = {
-            "job.show": {"job": {"experiment": {"config": current or {}}}},
-            "job.runs": {"runs": [{"config": earlier or {}}, {}]},
-        }
+    def run(keys, reply=None):
         said = []
-        monkeypatch.setattr(config_consent, "call", lambda target, method: answers[method])
         monkeypatch.setattr(config_consent, "say", said.append)
         monkeypatch.setattr(config_consent, "can_ask", lambda: reply is not None)
         monkeypatch.setattr("sys.stdin", io.StringIO(reply))
-        config_consent.confirm_config(None, config)
+        config_consent.confirm_keys(None, keys)
         return "\n".join(said)
 
+    run.allowed = []
+    monkeypatch.delenv(config_consent.ALLOWED, raising=False)
+    monkeypatch.setattr(
+        config_consent, "call", lambda target, method, params: run.allowed.extend(params["keys"])
+    )
     return run
 
 
-@pytest.mark.parametrize("config", [DOUBTFUL, CREDENTIAL])
-def test_a_new_value_leaves_only_after_a_yes(confirm, config):
-    ((key, value),) = config.items()
+def test_a_key_is_allowed_only_by_a_yes(confirm):
     with pytest.raises(Refused, match="not sent"):
-        confirm(config, "\n", current={key: "another"})
-    said = confirm(config, "y\n")
-    assert key in said
-    assert value not in said
-    assert said.endswith("[y/N]")
+        confirm(KEYS, "\n")
+    assert confirm.allowed == []
+    assert confirm(KEYS, "y\n").endswith("model_key, hf_token, to all members? [y/N]")
+    assert confirm.allowed == KEYS
 
 
-def test_the_answer_holds_for_later_runs(confirm):
-    assert confirm(DOUBTFUL | {"lr": 0.1}, "\n", earlier=DOUBTFUL) == ""
+def test_without_a_terminal_the_variable_must_name_every_key(confirm, monkeypatch):
+    monkeypatch.setenv(config_consent.ALLOWED, "model_key")
+    with pytest.raises(Refused, match="GOSSIPD_SHARE_KEYS=model_key,hf_token, and start again"):
+        confirm(KEYS)
+    assert confirm.allowed == []
+    monkeypatch.setenv(config_consent.ALLOWED, "model_key, hf_token")
+    assert (confirm(KEYS), confirm.allowed) == ("", KEYS)
 
 
-def test_a_credential_that_the_members_have_is_only_warned_of(confirm):
-    said = confirm(CREDENTIAL, "\n", current=CREDENTIAL)
-    assert "a credential (hf_token)" in said
-    assert "[y/N]" not in said
-
-
-def test_without_a_terminal_the_owner_reads_that_a_doubtful_value_will_show(confirm):
-    said = confirm(DOUBTFUL)
-    assert "exports, reports and logs show it" in said
-    assert said.endswith(config_consent.SENT_UNASKED)
+def test_a_config_without_such_keys_asks_nothing(confirm):
+    assert (confirm([], "\n"), confirm.allowed) == ("", [])
