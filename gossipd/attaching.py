@@ -55,8 +55,8 @@ from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.handshake import Hello, to_properties
 
 PERSONAL = (
-    "these tensors are personal: {}. The daemon's checkpoints and exports lack them, so save them"
-    " in your script"
+    "these tensors are personal: {}. They are stored with the run, at this peer only. To export"
+    " them too: gossipctl model export --personal FILE"
 )
 
 
@@ -136,7 +136,7 @@ def attach(
     list of modules (such as a loss with weights), parameters, or names in the model
     ("*moving_mean"), and must be the same at all peers. A shared module outside the model is
     attached as in `[model, module]`. A personal part of the model, such as `model.head` or
-    "*.bn*", is never sent, corrected, overwritten or exported, and may differ in shape.
+    "*.bn*", is never sent, corrected or mixed, and may differ in shape. It is stored with the run.
 
     With torch.distributed, every process calls this after its model was wrapped.
 

@@ -55,7 +55,7 @@ NO_PICKLE = (
 LOAD_SCRIPT_MODEL = (
     "from safetensors.torch import load_file; model.load_state_dict(load_file({file!r}))"
 )
-FROZEN = "It lacks frozen and personal weights; if there are any, add strict=False"
+FROZEN = "It lacks frozen weights, and without --personal the personal ones; then add strict=False"
 LOAD_MODEL = "import gossipd; model = gossipd.load({file!r})"
 NOT_EVALUATED = (
     "Nothing was evaluated: that needs held-out records, or a running script with `evaluate`. A"
@@ -87,6 +87,11 @@ def add_commands(commands: Commands) -> None:
         "--overwrite",
         action="store_true",
         help="replace a file that is no model, or files that the folder has",
+    )
+    export.add_argument(
+        "--personal",
+        action="store_true",
+        help="add the personal tensors that this peer's script has stored with the run",
     )
     which = export.add_mutually_exclusive_group()
     which.add_argument(
@@ -175,6 +180,10 @@ def _write_model(target: Target, arguments: Arguments) -> None:
     which_model = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     if arguments.last_complete:
         which_model["last_complete"] = True
+    if arguments.personal:
+        if arguments.own or is_folder(arguments.file):
+            raise ControlError(REFUSED, "--personal needs a file, and neither --home nor --alone")
+        which_model["personal"] = True
     long_timeout_target = _with_long_timeout(target, arguments)
     file = Path(arguments.file)
     if arguments.own and chosen_run(arguments):

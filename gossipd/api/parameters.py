@@ -8,6 +8,7 @@ RunName = Annotated[str, "a run from model.list; '' for the current one"]
 PeerName = Annotated[str, "a member's id, the beginning of its id, its site, or its name"]
 KindPrefix = Annotated[str, "only events whose kind begins with this"]
 WantsBest = Annotated[bool, "the best model instead of the last one, if one was chosen"]
+WantsPersonal = Annotated[bool, "add the personal tensors that this peer's script has stored"]
 WantsLastComplete = Annotated[
     bool, "of an incomplete run: the last model that all owners have trained"
 ]

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
+from gossipd.script.personal import files as personal_files
 from gossipd.script.protocol import JsonChannel
 from gossipd.script.transport.handshake import Hello, Welcome
 from learner.aggregation.mean import finite_rows
@@ -125,7 +126,8 @@ class AttachedScript:
 
     def _welcome(self, hello: Hello, run: str, model: RunModel, *, needs_weights: bool) -> Welcome:
         welcome = make_welcome(self._job, hello, part=self._part, needs_weights=needs_weights)
-        return replace(welcome, run=run, optimizer=model.optimizer)
+        stored_in = str(self._run.absolute().parent / run / personal_files.FOLDER)
+        return replace(welcome, run=run, optimizer=model.optimizer, personal_folder=stored_in)
 
     def _give_earlier(self, channel: JsonChannel, hello: Hello) -> None:
         """Send a script the model of a finished run. Raises LearnerError or ChannelClosed."""

@@ -35,6 +35,7 @@ from daemon.job.scripts.last_complete import FILE as LAST_COMPLETE_FILE
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir
 from daemon.results.contributions import provenance_for_export
 from daemon.results.final_checkpoints import make_final
+from daemon.results.personal_export import add_personal, stored_file
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.models import (
     ExportedFolder,
@@ -43,7 +44,7 @@ from gossipd.api.models import (
     ImportedModel,
     ModelEvaluation,
 )
-from gossipd.api.parameters import RunName, WantsBest, WantsLastComplete
+from gossipd.api.parameters import RunName, WantsBest, WantsLastComplete, WantsPersonal
 from gossipd.messages import Message, Remedy
 from gossipd.system.files import is_disk_full, remove
 from learner.metadata.checkpoint_metadata import RECORDS, SPLIT
@@ -64,6 +65,10 @@ if TYPE_CHECKING:
 # The longest wait for a learner that is starting. It is shorter than a client's timeout.
 LEARNER_START_S = 20.0
 NEXT_ROUND_S = 60.0  # the longest wait for this peer's next round, in `model.gather`
+NO_PERSONAL = (
+    "this peer has stored no personal tensors of that model. A script with `personal` stores those"
+    " of the last model, and with `best` those of the best one. Export it without them"
+)
 NO_LAST_COMPLETE = (
     "this run has kept no such model: it needs an owner that has trained, has stopped, and has not"
     " come back for good. gossipctl job runs names the runs that have one"
@@ -94,7 +99,9 @@ async def evaluate(job: LocalJob, /, run: RunName = "") -> ModelEvaluation:
 @method(
     "model.export",
     errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
-    audit=Audit(shows=("path", "best", "run", "last_complete"), is_possible_on_full_disk=True),
+    audit=Audit(
+        shows=("path", "best", "run", "last_complete", "personal"), is_possible_on_full_disk=True
+    ),
     without_daemon=WithoutDaemon.EXPORTS,
 )
 async def export(
@@ -104,6 +111,7 @@ async def export(
     best: WantsBest = False,
     run: RunName = "",
     last_complete: WantsLastComplete = False,
+    personal: WantsPersonal = False,
 ) -> ExportedModel:
     """Write a model as safetensors to an absolute path on the daemon's machine.
 
@@ -113,6 +121,7 @@ async def export(
         message = f"{path!r} must be an absolute path in a folder that exists"
         raise RpcError(Code.BAD_PATH, message)
     run = run or job.run
+    stored = await _personal_file(job, run, best, last_complete) if personal else None
     exported = None
     if last_complete:
         exported = await _export_kept(job, target, run, LAST_COMPLETE_FILE)
@@ -121,6 +130,8 @@ async def export(
     elif best:
         exported = await _export_kept(job, target, run, BEST_FILE)
     exported = exported or await _export_last(job, target, run)
+    if stored is not None:
+        await _add_personal(target, stored)
     provenance = await provenance_for_export(job, run)
     with _file_errors():
         # `seal` adds the provenance and the signature to the file, and returns its new size.
@@ -168,6 +179,26 @@ async def export_folder(
         remove(file)
     size = sum([(await trio.Path(target / name).stat()).st_size for name in files])
     return {**exported, "path": folder, "size_bytes": size, "files": files}
+
+
+async def _personal_file(job: LocalJob, run: str, best: bool, last_complete: bool) -> Path:
+    """Find the personal tensors of the wanted model. Raises RpcError (unknown_run)."""
+    if run != job.run:
+        await StoredRuns(job).named(run)  # raises for an unknown run
+    folder = checkpoint_dir(job.config.data_dir, run)
+    stored = await trio.to_thread.run_sync(lambda: stored_file(folder, best=best))
+    if stored is None or last_complete:
+        raise RpcError(Code.UNKNOWN_RUN, NO_PERSONAL)
+    return stored
+
+
+async def _add_personal(target: Path, stored: Path) -> None:
+    try:
+        with _file_errors():
+            await trio.to_thread.run_sync(add_personal, target, stored)
+    except ValueError as error:
+        message = f"the personal tensors in {stored} cannot be exported: {error}"
+        raise RpcError(Code.STORE_FAILED, message, kind="store_failed") from None
 
 
 async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:

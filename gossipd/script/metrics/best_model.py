@@ -4,7 +4,7 @@ The daemons choose (`daemon.job.best`). A *candidate* is a joint model that they
 under a key that names its round. The script scores candidates, and gets the chosen one at the end.
 
 Personal tensors never reach the daemon. So the script keeps a copy of them for each candidate, on
-the CPU, as long as its process lives.
+the CPU, and stores it with the run (`gossipd.script.personal.store`).
 """
 
 from __future__ import annotations
@@ -15,14 +15,17 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.personal.store import PersonalStore
 from gossipd.script.personal.tensors import Copies, PersonalTensors
+from gossipd.script.protocol import Refused
 from gossipd.script.terminal import say
+from gossipd.script.transport.connection import Attachment
 
 MAX_NAME_LENGTH = 60  # as for all metrics
 RECORDS = "records"  # the key under which `evaluate` may return its number of records
 LATER_PERSONAL = (
-    "this script has started after round {}, so the best model comes with personal tensors of a"
-    " later round"
+    "this script has started after round {}, and none has stored that round's personal tensors. So"
+    " the best model comes with those of a later round"
 )
 
 
@@ -70,16 +73,27 @@ class Candidates:
         self.best: BestModel | None = None
         self._trained = trained
         self._tensors = PersonalTensors(trained.declared)
+        self.store = PersonalStore(self._tensors, trained.ranks)
         self._personal: dict[str, Copies] = {}  # by the candidate's key
         self._first_round = math.inf  # of the first candidate that this script has trained
         self._best_key = ""
         self._best_vector: memoryview | None = None  # None in all processes but the first
         self._has_buffers = False
 
+    def on_attached(self, attachment: Attachment) -> None:
+        """Load what an earlier start of the script has stored with the run. Raises Refused."""
+        try:
+            self._personal |= self.store.on_attached(attachment.welcome.personal_folder)
+        except Refused:
+            if attachment.channel is not None:
+                attachment.channel.close()
+            raise
+
     def keep(self, key: str, kept: Sequence[str]) -> None:
         """Copy the personal tensors for a new candidate. Drop all other copies but the `kept`."""
         self._personal = {old: copies for old, copies in self._personal.items() if old in kept}
-        self._personal[key] = self._tensors.copy()
+        self.store.keep_candidates(kept)
+        self._add(key, self._tensors.copy())
         self._first_round = min(self._first_round, _round_of(key))
 
     @contextlib.contextmanager
@@ -88,8 +102,8 @@ class Candidates:
         ones. It keeps them unless it is older than this script, whose own may still be untrained.
         """
         current = self._tensors.copy()
-        if _round_of(key) >= self._first_round:
-            self._personal.setdefault(key, current)
+        if _round_of(key) >= self._first_round and key not in self._personal:
+            self._add(key, current)
         self._tensors.write(self._personal.get(key, current))
         try:
             yield
@@ -113,6 +127,10 @@ class Candidates:
             self._tensors.write(self._personal[self._best_key])
         elif self._tensors.named():
             say(LATER_PERSONAL.format(self.best.round))
+
+    def _add(self, key: str, copies: Copies) -> None:
+        self._personal[key] = copies
+        self.store.add_candidate(key, copies)
 
 
 def _round_of(key: str) -> int:

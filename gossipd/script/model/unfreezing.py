@@ -36,7 +36,7 @@ class TrainedModel:
         """
         self.declared = Declarations(model, shared=shared, personal=personal)
         self._model = self.declared.model
-        self._ranks = ranks
+        self.ranks = ranks
         self.weights: Weights = weights_of(self._model, ranks, say, self.declared.roles())
         self.declared.check(self.exchanged())
         self.modules = modules_of(self._model)
@@ -110,7 +110,7 @@ class TrainedModel:
         for weight in frozen:
             weight.requires_grad_(True)
         try:
-            self.weights = weights_of(self._model, self._ranks, say, self.declared.roles())
+            self.weights = weights_of(self._model, self.ranks, say, self.declared.roles())
         finally:
             for weight in frozen:
                 weight.requires_grad_(False)

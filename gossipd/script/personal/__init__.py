@@ -1,1 +1,4 @@
-"""A script's personal tensors, which stay with their owner (`attach(personal=…)`)."""
+"""A script's personal tensors, which stay with their owner (`attach(personal=…)`).
+
+`tensors` names and copies them, and `store` keeps them with the run, in the format of `files`.
+"""

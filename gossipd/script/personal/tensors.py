@@ -7,26 +7,14 @@ attached model, has OUTSIDE and a number as its name.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from gossipd.script.model.declarations import Declarations
 from gossipd.script.model.names import unwrapped_name
 from gossipd.script.model.weights import modules_of
 from gossipd.script.optimization.optimizer_state import ExactCopy
+from gossipd.script.personal.files import OUTSIDE, Values
 from gossipd.script.subclasses import is_wrapper
-
-OUTSIDE = "#"
-
-
-@dataclass(frozen=True, slots=True)
-class Values:
-    """A dense tensor or array, in row-major order. `dtype` is a name such as "float32"."""
-
-    dtype: str
-    shape: tuple[int, ...]
-    data: bytearray
-
 
 Copies = dict[str, Values | ExactCopy]
 """By name. A sharded or quantized tensor has an `ExactCopy`."""
@@ -107,6 +95,11 @@ def is_dense(value: Any) -> bool:
 
     is_special = is_wrapper(value) or value.is_quantized or value.is_meta
     return value.layout == torch.strided and not is_special
+
+
+def has_nan(value: Any) -> bool:
+    """Whether a tensor or an array has a NaN, which alone differs from itself."""
+    return not is_lazy(value) and bool((value != value).any())
 
 
 def _is_tensor(value: Any) -> bool:

@@ -119,6 +119,8 @@ class Welcome:
     """Whether the run has ended without this peer, so that its model is a neighbour's."""
     optimizer: dict[str, str] = field(default_factory=dict)
     """The optimizer settings from the hello with which this peer has begun the run."""
+    personal_folder: str = ""
+    """Where the script stores its personal tensors (`gossipd.script.personal.files`)."""
 
     # The remaining fields announce features that older daemons lack.
     continues_after_end: bool = False
@@ -203,6 +205,7 @@ _WELCOME_KEYS: _Keys = {
     "joint": ("has_secure_aggregation", bool),
     "run": ("run", str),
     "optimizer": ("optimizer", _to_texts),
+    "personal_folder": ("personal_folder", str),
     "missed": ("is_from_neighbour", bool),
     "ends": ("continues_after_end", bool),
     "grows": ("accepts_new_layers", bool),

@@ -123,6 +123,7 @@ class Turns:
     def connect(self, attachment: Attachment) -> None:
         """Take a new connection to the learner, and block until its first turn or the job's end."""
         welcome = attachment.welcome
+        self._candidates.on_attached(attachment)
         self._connection.attachment = attachment
         self._peer.part = welcome.part
         self._peer.parts = welcome.parts
@@ -299,6 +300,8 @@ class Turns:
             done = self.local.end_turn(self._attachment)
             self._connection.send("done", ends=ends, samples=samples, **done)
             has_steps = done["steps"] > 0
+        if self.steps.taken or has_steps:
+            self._candidates.store.after_turn(is_last=ends)
         self._handle(TurnDone(has_steps, ends, self.steps.borrowed))
         self._wait_for_learner()
 
@@ -408,6 +411,7 @@ class Turns:
             case Do.ATTACH:
                 self._attach_again()
             case Do.LEAVE:
+                self._candidates.store.on_left()
                 self._on_left()
                 self._handover.leave()
             case _:

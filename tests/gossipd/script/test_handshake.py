@@ -57,6 +57,7 @@ WELCOME = {
     "corrects": False,
     "joint": False,
     "missed": False,
+    "personal_folder": "/data/checkpoints/2-0123456789abcdef/personal",
     "run": "2-0123456789abcdef",
     "optimizer": {"lr": "0.1"},
 }

@@ -1,0 +1,80 @@
+"""A script's personal tensors stay with its run, through restarts and in exports."""
+
+import subprocess
+
+import pytest
+from safetensors.torch import load_file
+
+from gossipd.launch import module_command
+
+pytestmark = pytest.mark.posix
+JOB = """
+algorithm = "dpsgd"
+model.name = "script"
+training = {rounds = 6, local_steps = 1, evaluate_every = 1, guard = false, min_peers = 1}
+"""
+# Each step adds 1 to the shared bias, and 10 to the personal one. Round 2 is the best.
+SCRIPT = """
+import os, torch, gossipd
+model = torch.nn.Sequential(torch.nn.Linear(1, 1), torch.nn.Linear(1, int(os.environ["WIDTH"])))
+shared, own = model[0].bias.data.zero_(), model[1].bias.data.zero_()
+evaluate = lambda: {"loss": abs(shared.item() - 2), "records": 20}
+peer = gossipd.attach(model, evaluate=evaluate, best="loss", personal=[model[1]])
+while not peer.finished:
+    if peer.round == int(os.environ["STOP"]):
+        peer.close()
+        raise SystemExit(3)
+    shared += 1
+    own += 10
+    peer.step()
+print(shared.item(), own.item())
+peer.load_best()
+print(shared.item(), own.item())
+"""
+
+
+@pytest.fixture
+def run(tmp_path_factory, monkeypatch):
+    folder = tmp_path_factory.mktemp("p")
+    monkeypatch.chdir(folder)
+    (folder / "train.py").write_text(SCRIPT)
+
+    def start(*, stop=0, width=1):
+        (folder / "job.toml").write_text(JOB)
+        monkeypatch.setenv("STOP", str(stop))
+        monkeypatch.setenv("WIDTH", str(width))
+        command = [*module_command("cli.gossipd"), "run", "--data-dir=ann", "--job=job.toml"]
+        return subprocess.run([*command, "train.py"], capture_output=True, text=True)
+
+    return start
+
+
+def gossipctl(*words):
+    command = [*module_command("cli.gossipctl"), "--data-dir=ann", *words]
+    return subprocess.run(command, capture_output=True, text=True)
+
+
+def exported(*flags):
+    done = gossipctl("model", "export", *flags, "model.safetensors")
+    assert done.returncode == 0, done.stderr
+    return {name: tensor.item() for name, tensor in load_file("model.safetensors").items()}
+
+
+def test_they_return_after_a_restart_and_the_end_and_are_exported_on_request(run):
+    assert run(stop=5).returncode == 3
+    for _ in range(2):  # the second start finds the run ended
+        done = run()
+        assert done.stdout.split() == ["6.0", "60.0", "2.0", "20.0"], done.stderr
+
+    assert exported().keys() == exported("--best").keys() == {"0.weight", "0.bias"}
+    best = exported("--personal", "--best")
+    assert (best["0.bias"], best["1.bias"]) == (2, 20)
+    last = exported("--personal")
+    assert (last["0.bias"], last["1.bias"], len(last)) == (6, 60, 4)
+    assert gossipctl("verify", "model.safetensors").returncode == 0
+    refused = gossipctl("model", "export", "--personal", "--last-complete", "other.safetensors")
+    assert "has stored no personal tensors of that model" in refused.stderr
+
+    changed = run(width=3)
+    assert changed.returncode != 0
+    assert "1.weight has the shape [1, 1] there, and [3, 1] here" in changed.stderr
