@@ -16,7 +16,7 @@ from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.metadata.final_weights import RECEIVED
 from learner.model.fragments import Ranges
-from learner.script import candidates, folder
+from learner.script import candidates, folder, personal
 from learner.script.finished_runs import load_finished_run
 from learner.script.greeting import check_hello, make_welcome, warnings_for
 from learner.script.run_model import RunModel
@@ -24,6 +24,7 @@ from learner.script.server import NO_SCRIPT, ScriptServer
 
 WEIGHTS_REPLACED = "this script's weights are replaced by the model that this peer has in the run"
 NO_FOLDER = "this model cannot be exported as a folder: the daemon cannot store its files ({})"
+NO_PERSONAL = "the personal tensors of the earlier run cannot be taken over: {}"
 NOT_FINITE = (
     "the script's weights are not finite: training diverged; lower its learning rate or clip its"
     " gradients"
@@ -33,7 +34,16 @@ NOT_FINITE = (
 class AttachedScript:
     """The current script of a run, or the last one while none is attached."""
 
-    def __init__(self, job: Job, model: RunModel, *, part: int, path: Path, run: Path) -> None:
+    def __init__(
+        self,
+        job: Job,
+        model: RunModel,
+        *,
+        part: int,
+        path: Path,
+        run: Path,
+        earlier: personal.EarlierRuns = (),
+    ) -> None:
         """Listen at the socket `path`. `part` is the index of this peer's part of the data, and
         `run` is the folder of the checkpoints. Raises LearnerError (disk).
         """
@@ -52,6 +62,7 @@ class AttachedScript:
         self._model = model
         self._part = part
         self._run = run
+        self._earlier = earlier
         self._model_version = 0  # rises whenever the script must load the shared model again
         # Whether the script must drop its own steps when it loads the model.
         self._replaces_model = True
@@ -122,6 +133,10 @@ class AttachedScript:
         self.warnings = warnings_for(self._job, hello)
         if self._model.has_weights:
             self.warnings.append(WEIGHTS_REPLACED)
+        try:
+            personal.take_over(self._run, self._earlier, memory.layout.digest)
+        except OSError as error:
+            self.warnings.append(NO_PERSONAL.format(error.strerror or error))
         return welcome, descriptors
 
     def _welcome(self, hello: Hello, run: str, model: RunModel, *, needs_weights: bool) -> Welcome:

@@ -49,6 +49,7 @@ from learner.script.attachment import NOT_FINITE, AttachedScript
 from learner.script.by_clock import Scaling, TurnClock
 from learner.script.greeting import script_mu
 from learner.script.outliers import TurnGuard
+from learner.script.personal import EarlierRuns
 from learner.script.run_model import RunModel
 from learner.script.server import NO_SCRIPT
 from learner.script.shared_model import NamedTensors
@@ -94,6 +95,7 @@ class ScriptTrainer:
         run: Path,
         known: Layout | None,
         wait: Callable[[str], None],
+        earlier: EarlierRuns = (),
     ) -> None:
         """Listen for scripts at the socket `path`. Raises LearnerError.
 
@@ -132,7 +134,9 @@ class ScriptTrainer:
         self._has_correction = False
         # Whether the shared memory has the mean gradient of the last turn, which scaffold needs.
         self._has_gradient = False
-        self._script = AttachedScript(job, self.model, part=part, path=path, run=run)
+        self._script = AttachedScript(
+            job, self.model, part=part, path=path, run=run, earlier=earlier
+        )
         self._server = self._script.server
         if known is None:
             with ExitStack() as on_failure:

@@ -560,6 +560,7 @@ class Session:
             run=Path(command.checkpoint_dir),
             known=stored_layout(Path(command.checkpoint_dir)) if command.resume else None,
             wait=self._pauses.wait_for_script,
+            earlier=command.earlier if command.resume else (),
         )
 
     def _take_progress(self) -> tuple[Progress, float | None]:

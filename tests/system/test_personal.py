@@ -11,7 +11,7 @@ pytestmark = pytest.mark.posix
 JOB = """
 algorithm = "dpsgd"
 model.name = "script"
-training = {rounds = 6, local_steps = 1, evaluate_every = 1, guard = false, min_peers = 1}
+training = {{rounds = 6, local_steps = 1, evaluate_every = 1, guard = false, min_peers = 1{}}}
 """
 # Each step adds 1 to the shared bias, and 10 to the personal one. Round 2 is the best.
 SCRIPT = """
@@ -39,8 +39,8 @@ def run(tmp_path_factory, monkeypatch):
     monkeypatch.chdir(folder)
     (folder / "train.py").write_text(SCRIPT)
 
-    def start(*, stop=0, width=1):
-        (folder / "job.toml").write_text(JOB)
+    def start(*, stop=0, width=1, more=""):
+        (folder / "job.toml").write_text(JOB.format(more))
         monkeypatch.setenv("STOP", str(stop))
         monkeypatch.setenv("WIDTH", str(width))
         command = [*module_command("cli.gossipd"), "run", "--data-dir=ann", "--job=job.toml"]
@@ -60,10 +60,10 @@ def exported(*flags):
     return {name: tensor.item() for name, tensor in load_file("model.safetensors").items()}
 
 
-def test_they_return_after_a_restart_and_the_end_and_are_exported_on_request(run):
+def test_they_return_after_a_restart_a_changed_job_and_the_end_and_are_exported_on_request(run):
     assert run(stop=5).returncode == 3
     for _ in range(2):  # the second start finds the run ended
-        done = run()
+        done = run(more=", patience = 50")
         assert done.stdout.split() == ["6.0", "60.0", "2.0", "20.0"], done.stderr
 
     assert exported().keys() == exported("--best").keys() == {"0.weight", "0.bias"}
@@ -75,6 +75,6 @@ def test_they_return_after_a_restart_and_the_end_and_are_exported_on_request(run
     refused = gossipctl("model", "export", "--personal", "--last-complete", "other.safetensors")
     assert "has stored no personal tensors of that model" in refused.stderr
 
-    changed = run(width=3)
+    changed = run(width=3, more=", patience = 50")
     assert changed.returncode != 0
     assert "1.weight has the shape [1, 1] there, and [3, 1] here" in changed.stderr

@@ -9,6 +9,7 @@ from gossipd.script.model.declarations import Declarations
 from gossipd.script.personal.store import PersonalStore
 from gossipd.script.personal.tensors import PersonalTensors
 from gossipd.script.processes.ranks import Ranks
+from learner.script.personal import take_over
 
 
 @pytest.fixture
@@ -86,3 +87,16 @@ def test_a_file_that_cannot_be_read_stops_the_script(stored_in, change, reason):
     file.write_bytes(change(file.read_bytes()))
     with pytest.raises(gossipd.Refused, match=f"{reason}.*move that folder away"):
         attached(stored_in, 0.0)
+
+
+@pytest.mark.parametrize(
+    ("layout", "continues_training", "files"), [("a", True, 2), ("a", False, 1), ("b", True, 0)]
+)
+def test_a_run_takes_them_over_with_the_model(stored_in, layout, continues_training, files):
+    _, store = trained(stored_in, 1.0)
+    for key in ("3", "4 final"):
+        store.add_candidate(key, {})
+    store.keep_candidates(["4 final"])
+    later = stored_in.parent.with_name("2-b")
+    take_over(later, ((str(stored_in.parent), "a", continues_training),), layout)
+    assert len([*later.glob("personal/*")]) == files
