@@ -33,7 +33,7 @@ CAREFUL = dataclasses.replace(
 # an added job, and the measurements that a peer makes as often as its CPU time allows.
 VOLATILE = re.compile(
     r"(.*_)?(s|at|pid|bytes|dir|socket)|bytes_.*|seconds|traffic|connections|listen|addresses|seq"
-    "|hour|influence|data_digest|steps_share|job_id"
+    "|hour|influence|data_digest|fingerprint|steps_share|job_id"
 )
 # And, with secret noise, everything that is computed from a model.
 NOISY = re.compile(

@@ -142,7 +142,7 @@ async def test_an_export_hides_a_key_that_an_earlier_release_has_left_in_the_che
     peers, small_job, monkeypatch, tmp_path
 ):
     key = "p4Hx9Tn2Vc7Ld1Qs8Wz5"  # made up
-    table = {"model": {"name": "script"}, "training": {"rounds": 2}}
+    table = {"model": {"name": "script"}, "training": {"rounds": 2, "min_peers": 1}}
     script_job = job_from_table(table, source="test")
     stored = {"job": {"experiment": {"config": {"deepl_key": key, "lr": 0.1}}}}
     async with peers() as start:
