@@ -17,7 +17,9 @@ The versions:
 - 4: checkpoints have format 2 (`learner.metadata.checkpoint_contents`). Those of format 1 stay
   readable, so nothing is converted;
 - 5: notices can have a signature for their job. Those without one stay valid;
-- 6 and 7: those of 0.8.0 and 0.9.0. Nothing is converted.
+- 6: that of 0.8.0. Nothing is converted;
+- 7: a checkpoint has the count of its model's training. For one without it, a run counts its stored
+  rounds when it resumes (`daemon.job.round.counter`).
 """
 
 from __future__ import annotations

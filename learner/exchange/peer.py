@@ -51,6 +51,8 @@ from learner.training.local_training import State
 
 logger = logging.getLogger("learner")
 
+TRAINING = "exchange.training"  # a checkpoint's tensor; those before 0.9.0 lack it
+
 
 class GossipExchange:
     """The `Exchange` (`learner.exchange.interface`) of all jobs without secure aggregation."""
@@ -80,6 +82,7 @@ class GossipExchange:
         self.neighbours = NeighbourCopies(self.joint)
         self.sliced = SlicedExchange(self.joint)
         self.message_bytes = self.gossip.message_bytes
+        self.training = 0  # in the model, as the daemon has counted it (`learner.slices.training`)
         self._command = RunLocal(0)  # of the current round
         self._unencoded: Vector | None = None  # a planned round's message, until `encode`
         self._sent: Sent | None = None  # until the round is mixed
@@ -119,11 +122,15 @@ class GossipExchange:
 
     def state(self) -> State:
         """Return the whole training state, so that a resumed run has the same bits."""
-        return self._algorithm.state(copy=False)
+        state = self._algorithm.state(copy=False)
+        if self.training:
+            state[TRAINING] = torch.tensor(self.training)
+        return state
 
     def restore(self, state: State) -> None:
         """The inverse of `state`."""
         self._algorithm.restore(state)
+        self.training = int(state.get(TRAINING, 0))
 
     def may_start_from(self, state: State) -> bool:
         """Gossip may continue from any model."""
@@ -207,6 +214,7 @@ class GossipExchange:
             self.neighbours.clear()
         self.sliced.forget()
         self.forget()
+        self.training = command.training
         return _completed(command, average, reply)
 
     def _apply_entry(self, command: Mix, layout: EntryLayout, payload: Received) -> Completed:
@@ -214,6 +222,7 @@ class GossipExchange:
         self._algorithm.trainer.check()
         self.neighbours.clear()
         self.forget()
+        self.training = command.training
         if command.round >= self._algorithm.settings.training.rounds:  # frees their memory
             self.sliced.forget()
             self.joint.drop()

@@ -31,7 +31,7 @@ from learner.protocol.rounds import Encode, Mix, RunLocal
 from learner.protocol.shared_memory import Payload
 from learner.script.trainer import ScriptTrainer
 from learner.session.local_model import take_steps
-from learner.slices import commands, events
+from learner.slices import commands, events, training
 from learner.slices.history import Head, Report
 from learner.slices.phases import Outside, Resting, Training
 from learner.slices.succession import Terms, first_head
@@ -82,12 +82,18 @@ class _Peer:
         trainer = self.algorithm.trainer
         return isinstance(trainer, ScriptTrainer) and trainer.follows_plans
 
+    def first_head(self, states: Mapping[str, MemberState]) -> Head | None:
+        """Plan a history with the members that have these states; None for whole models."""
+        count = self.exchange.training
+        return first_head(self.member.terms, states, me=self.name, turn=self.turn, training=count)
+
     def contribute(self, now: float, head: Head | None = None) -> None:
         """Begin a sliced exchange, with the first `head` of a new history if that is given."""
         report = Report(damping=self.damping, follows_plan=self.follows_plans)
         head = head and self.member.founded(head)
         state = self.exchange.joint.digest
-        trained = events.Trained(report, self.has_steps, self.exchange_round, head, state)
+        round = self.exchange_round
+        trained = events.Trained(report, self.has_steps, round, head, state, self.turn.span)
         self.member.handle(trained, now)
 
     def served(self) -> memoryview:
@@ -124,8 +130,9 @@ class RealExchanges(Lockstep):
         graph = self._transfers(due, graph)
         messages = {peer.name: peer.served() for peer in due}
         lags = {peer.name: peer.lags.own(self.round) for peer in due}
+        counts = {peer.name: peer.exchange.training for peer in due}
         for peer in due:
-            self._mix(peer, graph, messages, lags)
+            self._mix(peer, graph, messages, lags, counts)
             self._rounds_done[peer.number] += peer.turn.span
             peer.message = NO_PAYLOAD
             peer.begin_turn(self.round + 1)
@@ -134,8 +141,11 @@ class RealExchanges(Lockstep):
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
         """Also reset the state of a peer that joins or returns, as a new daemon would."""
         super()._bootstrap(peer, newcomers)
+        donors = [self._peers[number] for number in self.present if number not in newcomers]
+        count = max((donor.exchange.training for donor in donors), default=0)
         self._peers[peer] = _Peer(peer, self.peer_batches[peer], round=self.round - 1)
         self._peers[peer].exchange.on_model_replaced()
+        self._peers[peer].exchange.training = count
 
     def _train_due(self, peers: Sequence[_Peer]) -> list[_Peer]:
         """Train those of the peers whose turns end by now, and return them."""
@@ -233,7 +243,8 @@ class RealExchanges(Lockstep):
             peer.decision = Decision(next_turn=member.machine.head.turn)
             peer.begin_turn(command.round + 1)
         elif isinstance(work, events.Left):
-            self._apply(peer, Mix.of_whole(peer.exchange_round, 1.0, []), [])
+            alone = Mix.of_whole(peer.exchange_round, 1.0, [], training=peer.exchange.training)
+            self._apply(peer, alone, [])
             peer.decision = Decision()
             peer.begin_turn(max(self.round, peer.exchange_round + 1))
         return True
@@ -248,7 +259,7 @@ class RealExchanges(Lockstep):
             completed = peer.exchange_round - peer.turn.span
             if peer not in outside or machine.neighbours.to_join(after_round=completed):
                 peer.contribute(now)
-            elif head := first_head(peer.member.terms, states[peer], me=peer.name, turn=peer.turn):
+            elif head := peer.first_head(states[peer]):
                 peer.contribute(now, head)
             else:
                 without_history.append(peer)
@@ -313,10 +324,15 @@ class RealExchanges(Lockstep):
         return graph.without(missing, push=self._job.traits.pushes)
 
     def _mix(
-        self, peer: _Peer, graph: Round, messages: Mapping[str, memoryview], lags: Mapping[str, int]
+        self,
+        peer: _Peer,
+        graph: Round,
+        messages: Mapping[str, memoryview],
+        lags: Mapping[str, int],
+        counts: Mapping[str, int],
     ) -> None:
         """Let a peer mix the messages that have reached it. Its decision, and then the lags, may
-        change the graph's weights."""
+        change the graph's weights. `counts` has the training in each model before the turn."""
         weights = graph.rows[peer.number]
         senders = [self._peers[number] for number in sorted(weights)]
         row = MixingRow(
@@ -334,7 +350,18 @@ class RealExchanges(Lockstep):
         )
         received = {name: messages[name] for name in row.weights}
         agreed = damping.agreed(member.damping for member in (peer, *senders))
-        command, payload = Mix.of_row(self.round, row, received, me=peer.name, damping=agreed)
+        count = counts[peer.name]
+        if received:  # a daemon without partners would repeat its round
+            members = [peer.name, *received]
+            count = training.after_mean(
+                (counts[name] for name in members),
+                active=sum(not lags[name] for name in members),
+                span=peer.turn.span,
+                round=self.round,
+            )
+        command, payload = Mix.of_row(
+            self.round, row, received, me=peer.name, damping=agreed, training=count
+        )
         self._apply(peer, command, payload)
 
     def _apply(self, peer: _Peer, command: Mix, payload: Sequence[Payload]) -> Completed:

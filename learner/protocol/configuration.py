@@ -87,3 +87,4 @@ class Configured:
     resumed_span: int = 1
     revision: str = UNKNOWN_REVISION  # of the job's algorithm (`learner.algorithms.revisions`)
     large_frozen: str = ""  # for a script: the digest of its frozen weights without the small ones
+    training: int = 0  # the checkpoint's count (`learner.slices.training`); 0 if it has none

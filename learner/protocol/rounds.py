@@ -145,6 +145,7 @@ class Mix:
     judged: str = ""  # the sender whose influence the command Judge will test; '' for none
     damping: float = UNKNOWN  # the partners' agreed `LocalDone.damping`
     entry: EntryLayout | None = None  # in a sliced exchange, whose payload has no messages
+    training: int = 0  # the count of the mixed model (`learner.slices.training`)
 
     @classmethod
     def of_whole(

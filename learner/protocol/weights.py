@@ -23,6 +23,7 @@ class Bootstrap:
     earlier: int = 0  # the number of rounds that trained these models in earlier runs
     fragment: int = 0  # the fragment that is in the payload; 0 for whole models
     is_last: bool = True  # true for the final fragment, which completes the model
+    training: int = 0  # the count of the average (`learner.slices.training`)
 
 
 @dataclass(frozen=True, slots=True)

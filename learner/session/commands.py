@@ -237,6 +237,7 @@ class Session:
             large_frozen="" if small_marks is None else frozen.digest(public_marks),
             meaning=tensors.meaning(self._facts, marks) if self._script else "",
             resumed_span=self._script.resumed_span if self._script else 1,
+            training=self._gossip.training if self._gossip else 0,
         )
         return reply, self._description(public_marks)
 
@@ -418,6 +419,8 @@ class Session:
     def bootstrap(self, command: messages.Bootstrap, payload: Received) -> Answer:
         """Start from the average of other peers' models, as a peer does that joins or is behind."""
         bootstrapped = self._joining.bootstrap(command, payload)
+        if self._gossip is not None and command.is_last:
+            self._gossip.training = command.training
         self._mark_joint(is_joint=True)
         return bootstrapped, NO_PAYLOAD
 

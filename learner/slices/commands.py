@@ -19,7 +19,7 @@ from learner.protocol.slices import (
     SlicesEncoded,
     TakeJointState,
 )
-from learner.slices import events
+from learner.slices import events, training
 from learner.slices.history import Contributor, Entry, Head, Result, ResultHeader
 from learner.slices.succession import joined, report_in
 
@@ -122,6 +122,7 @@ def mix_command(
         judged=judged,
         damping=report_in(entry).damping,
         entry=layout,
+        training=training.after_entry(entry),
     )
     return command, [*payloads.values(), *judged_changes]
 

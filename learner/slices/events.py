@@ -75,6 +75,7 @@ class Trained:
     round: int  # the turn's last round
     founded: Head | None = None
     state: str = ""  # the digest of this peer's joint state, if it has one
+    span: int = 1  # the number of the turn's rounds
 
 
 @dataclass(frozen=True, slots=True)

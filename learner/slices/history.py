@@ -125,7 +125,7 @@ class Head(_Struct, frozen=True):
     parent: Name  # the digest of the head before; '' if there is no entry yet
     state: Name  # the digest of the joint state
     round: Count  # the number of completed rounds
-    # The training in this history: the sum of its rounds over all contributors and parts.
+    # The training in the joint model, summed over its parts (`learner.slices.training`).
     training: Count
     members: Annotated[dict[Name, Member], Meta(max_length=MAX_MEMBERS)]
     reducers: Annotated[tuple[Name, ...], Meta(max_length=MAX_OWNERS)]  # of each slice

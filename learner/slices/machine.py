@@ -241,7 +241,11 @@ class Machine:
         if trained.founded is not None:
             self._forget_history(Deciding(Exchange(trained.founded), trained))
         else:
-            self.phase = Downloading(phase, trained, self.neighbours.to_join(after_round=0))
+            self.phase = Downloading(phase, trained, self._donor_to_join(trained))
+
+    def _donor_to_join(self, trained: Trained) -> str:
+        """Return a neighbour whose history is not behind this peer's model, or ''."""
+        return self.neighbours.to_join(after_round=trained.round - trained.span)
 
     def _forget_history(self, phase: Phase) -> None:
         self.kept = KeptEntries()
@@ -353,7 +357,7 @@ class Machine:
             return
         if not isinstance(phase.before, Outside):
             self.phase = phase.before
-        elif donor := self.neighbours.to_join(after_round=0):
+        elif donor := self._donor_to_join(phase.trained):
             self.phase = Downloading(phase.before, phase.trained, donor)
         else:
             self._leave()

@@ -247,9 +247,11 @@ class Neighbours:
 
 
 def outlook_of(head: Head, *, partners: int) -> int:
-    """Return a history's training after its next exchange, which needs a partner."""
+    """Return a history's training after its next exchange, which needs a partner. Of two new
+    histories that are equal in this, that with more founders wins."""
     members = 1 + partners if partners else 0
-    return head.training + members * head.turn.span * len(head.parts)
+    founders = len(head.members) if head.is_first else 0
+    return head.training + members * head.turn.span * len(head.parts) + founders
 
 
 def _is_in_step(status: Status, head: Head) -> bool:

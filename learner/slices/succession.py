@@ -28,6 +28,7 @@ from learner.job.sections.plan import MAX_BITS
 from learner.job.settings import Job
 from learner.slices.assignment import SLOW_SHARE, assign
 from learner.slices.history import Entry, Head, Member, Report, count_parts, digest_of
+from learner.slices.training import in_parts_after
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,12 +73,13 @@ def report_in(entry: Entry) -> Report:
 
 
 def first_head(
-    terms: Terms, states: Mapping[str, MemberState], *, me: str, turn: Turn
+    terms: Terms, states: Mapping[str, MemberState], *, me: str, turn: Turn, training: int
 ) -> Head | None:
     """Plan a history with the members that have told their `states` for this peer's exchange.
     Return None if they send whole models. `founded` completes the head.
 
-    `turn` is the one that has just been trained.
+    `turn` is the one that has just been trained, and `training` the count of this peer's model
+    before it (`learner.slices.training`).
     """
     states = {member: state for member, state in states.items() if state.round == states[me].round}
     states = credible(states)
@@ -93,10 +95,7 @@ def first_head(
     rounds_left = terms.job.training.rounds - states[me].round
     bits, _ = _plan(terms, sorted(states), reducers, rates, report, turn, rounds_left=rounds_left)
     head = _head(terms, round, turn, dict.fromkeys(sorted(states), 0), bits, reducers, rates)
-    # The rounds so far count as these members' training. The next one counts too, so that of two
-    # new histories, that with more founders wins.
-    training = (round + 1) * len(states) * terms.part_count
-    return replace_fields(head, training=training) if head.is_open else None
+    return replace_fields(head, training=training * terms.part_count) if head.is_open else None
 
 
 def founded(head: Head, *, state: str) -> Head:
@@ -110,10 +109,7 @@ def next_head(terms: Terms, entry: Entry, *, state: str) -> Head:
     weights: dict[str, int] = {}
     reach: dict[str, int] = {}
     measured = defaultdict(list)
-    training = last.training
-    for number, result in sorted(entry.results.items()):
-        active = [member for member in result.header.contributors if member.weight]
-        training += last.turn.span * last.parts.count(number) * len(active)
+    for _, result in sorted(entry.results.items()):
         for member in result.header.contributors:
             weights[member.name] = max(member.weight, weights.get(member.name, 0))
             reach[member.name] = member.reach
@@ -140,7 +136,7 @@ def next_head(terms: Terms, entry: Entry, *, state: str) -> Head:
     if not rounds_left:
         bits = {}
     head = _head(terms, last.next_round, turn, dict(sorted(weights.items())), bits, reducers, rates)
-    head = replace_fields(head, parent=last.digest, state=state, training=training)
+    head = replace_fields(head, parent=last.digest, state=state, training=in_parts_after(entry))
     return _sealed(head, results=entry.step.results)
 
 

@@ -382,8 +382,8 @@ async def test_no_history_is_founded_again_with_a_partner_that_has_fallen_silent
             foundings.append((planner, planner.exchange_round))
         return await contribute(planner, done, head)
 
-    def from_second_turn(terms, states, *, me, turn):
-        return None if states[me].round == 1 else first_head(terms, states, me=me, turn=turn)
+    def from_second_turn(terms, states, *, me, **options):
+        return None if states[me].round == 1 else first_head(terms, states, me=me, **options)
 
     monkeypatch.setattr("daemon.job.exchange.planner.first_head", from_second_turn)
     monkeypatch.setattr(Planner, "_contribute", found_beside_silence)

@@ -342,7 +342,10 @@ class Planner:
         if self._can_join and self._sees_history and await self._load_kernels():
             return await self._contribute(done)
         if not decision.sits_out and self._may_found(states):
-            head = first_head(self._terms, _by_short_id(states), me=short(me), turn=self.turn)
+            training = self._local.progress.position.training
+            head = first_head(
+                self._terms, _by_short_id(states), me=short(me), turn=self.turn, training=training
+            )
             if head is not None and await self._load_kernels():
                 self._founded_after = self._local.progress.position.round
                 return await self._contribute(done, head)
@@ -381,7 +384,7 @@ class Planner:
             lacks_link=bool(self._driver.unlinked),
             speed=self._times.speed,
         )
-        await self.sliced.contribute(report, done, first_head=head)
+        await self.sliced.contribute(report, done, span=self.turn.span, first_head=head)
         return NO_MESSAGE
 
     def _wants_whole(self) -> bool:

@@ -562,6 +562,7 @@ class RoundExchange:
                 lag=lag,
                 form=text_of(self.planner.decision.form),
                 change_damping=self._damping,
+                training=self._local.progress.position.training,
             )
 
         self._announced = note_of(NOTHING)

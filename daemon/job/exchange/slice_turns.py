@@ -141,7 +141,9 @@ class SlicedTurns:
             driver.work = None
         return exchange.head.turn
 
-    async def contribute(self, report: Report, done: LocalDone, *, first_head: Head | None) -> None:
+    async def contribute(
+        self, report: Report, done: LocalDone, *, span: int, first_head: Head | None
+    ) -> None:
         """After the steps, work until this peer's changes are on their way, or the turn is over. A
         peer without a history founds one with `first_head`, or else joins a neighbour's."""
         driver = self._driver
@@ -155,8 +157,9 @@ class SlicedTurns:
             self._leave()
             return
         driver.observe()
+        digest = done.reference_digest
         driver.handle(
-            events.Trained(report, bool(done.steps), done.round, first_head, done.reference_digest)
+            events.Trained(report, bool(done.steps), done.round, first_head, digest, span)
         )
         await self._work_until(
             lambda: self._is_turn_over() or isinstance(driver.machine.phase, Gathering)

@@ -1,4 +1,5 @@
-"""Keeps the number of rounds that a run has completed. No other module writes that number.
+"""Keeps the number of rounds that a run has completed, and the count of its model's training
+(`learner.slices.training`). No other module writes these numbers.
 
 The number advances with each round that counts, and jumps if this peer was away and has peers to
 follow. `daemon.job.state.network_splits` has the rules for a peer that is cut off.
@@ -8,12 +9,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from itertools import pairwise
 
-from daemon.job.exchange.interface import Exchange, Setup
+from daemon.job.exchange.inbox import Gathered
+from daemon.job.exchange.interface import Exchange, Setup, Trained
 from daemon.job.state.messages import STALLED
 from daemon.job.state.network_splits import TOGETHER, repeats, size_after
 from daemon.job.state.progress import Position
 from daemon.job.state.round_result import RoundResult
+from learner.slices import training
 
 KEPT_RUNS = 20  # how many runs are remembered under the store's key TOGETHER
 
@@ -46,6 +50,7 @@ class RoundCounter:
             rounds=self._rounds,
         )
         position.had_partners = had_partners
+        position.training = setup.configured.training or training_in(history, round=position.round)
         # How often this peer has trained the current round again while it was cut off. If the
         # exchange is all or nothing, the history has a round twice only after a return to a
         # checkpoint, so it shows no such rounds. Repeats of a later round than the checkpoint's
@@ -113,6 +118,27 @@ class RoundCounter:
         is_in_contact = skips_partner or view.progress(own_state.run) > own_state.round
         return is_in_contact and not self.peers_to_follow()
 
+    def training_after(self, trained: Trained, gathered: Gathered) -> int:
+        """Count the training that the model will have after an exchange of whole models."""
+        own_count = self._position.training
+        if not gathered.counts:
+            return own_count
+        announced = (self._local.view.announced(peer, trained.round) for peer in gathered.received)
+        notes = [note for note in announced if note is not None]
+        active = sum(not note.lag for note in notes)
+        if not trained.is_idle:
+            active += 1
+        return training.after_mean(
+            [own_count, *(note.training for note in notes)],
+            active=active,
+            span=self._exchange.planner.turn.span,
+            round=trained.round,
+        )
+
+    def on_counted(self, count: int) -> None:
+        """Record the training in the model that the learner has mixed, or has got from donors."""
+        self._position.training = count
+
     def end_round(self, number: int, *, counts: bool) -> None:
         """Advance to round `number` if it counts; otherwise count a repeat."""
         if counts:
@@ -160,3 +186,17 @@ class RoundCounter:
             position.had_partners = True
             runs = [*local.store.get(TOGETHER).split(), local.progress.run][-KEPT_RUNS:]
             local.remember({TOGETHER: " ".join(runs)})
+
+
+def training_in(history: Sequence[RoundResult], *, round: int) -> int:
+    """Count the training up to `round` from the stored rounds, for a checkpoint of a release before
+    0.9.0, which has no count. Rounds without a stored exchange get the owners of the next one."""
+    partners = {
+        result.round: result.mixed or 0
+        for result in history
+        if result.round <= round and result.exchange_round is None and not result.is_merge
+    }
+    count = round  # this peer's own rounds
+    for before, number in pairwise([0, *sorted(partners)]):
+        count += (number - before) * partners[number]
+    return training.possible(count, round=round)

@@ -272,7 +272,7 @@ class Rounds:
 
     async def _mix(self, trained: Trained, gathered: Gathered) -> Averaged:
         if (sliced := gathered.entry) is None:
-            command, payload = self._mix_command(trained.round, gathered)
+            command, payload = self._mix_command(trained, gathered)
         else:
             command, payload = mix_command(
                 sliced.entry,
@@ -283,11 +283,12 @@ class Rounds:
             )
             self._evaluator.on_judged_download(sliced.judged_s)
         mixed, vectors = await self._work.call(command, Mixed, payload)
+        self._counter.on_counted(command.training)
         return Averaged(gathered.without_messages(), mixed, self._outgoing(vectors))
 
-    def _mix_command(self, number: int, gathered: Gathered) -> tuple[Mix, list[Payload]]:
+    def _mix_command(self, trained: Trained, gathered: Gathered) -> tuple[Mix, list[Payload]]:
         return Mix.of_row(
-            number,
+            trained.round,
             gathered.row,
             {peer: message.vectors for peer, message in gathered.received.items()},
             me=self._local.overlay.my_id,
@@ -300,6 +301,7 @@ class Rounds:
             damping=gathered.damping,
             # The learner measures what this sender's model does to this peer's; '' for none.
             judged=self._evaluator.whom_to_judge(gathered.received),
+            training=self._counter.training_after(trained, gathered),
         )
 
     def _outgoing(self, vectors: Buffer) -> Outgoing | None:

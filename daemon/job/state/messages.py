@@ -32,7 +32,7 @@ from learner.job.sections.plan import (
 )
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
-from learner.slices.history import MAX_MEMBERS, OUTSIDE, Name, Status
+from learner.slices.history import MAX_MEMBERS, OUTSIDE, Count, Name, Status
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
 from overlay.wire.codec import Codec, Packed, since
 
@@ -57,6 +57,7 @@ OFFERS_SINCE = 20
 RECEIPTS_SINCE = 22
 FETCHES_SINCE = 22
 BOUND_SINCE = 23
+TRAINING_SINCE = 26
 STATES = tuple(state.value for state in State)
 # Only neighbours see this state: the sender makes no progress, and rounds go on without it.
 STALLED = "stalled"
@@ -117,6 +118,7 @@ class TrainState(Packed, frozen=True, tag="train"):
     - `round`: the number of completed rounds.
     - `trained`: the number of rounds that trained the model, including earlier runs. In the state
       `starting`, it refers to the model that is being loaded.
+    - `training`: the sum of the model's rounds over their owners (`learner.slices.training`).
     - `company`: the recent mean number of peers that train together with the sender, including
       itself; 0 if it is not sent. After a network split, it helps to decide which side follows.
     - `is_spent`: with an all-or-nothing exchange, true if the sender adds no more updates, because
@@ -167,6 +169,7 @@ class TrainState(Packed, frozen=True, tag="train"):
     fetched_bytes: Annotated[int, since(FETCHES_SINCE)] = 0
     first_sha256: Annotated[str, since(FETCHES_SINCE)] = ""
     large_frozen: Annotated[str, since(BLINDING_SINCE)] = ""
+    training: Annotated[Count, since(TRAINING_SINCE)] = 0
 
     def __post_init__(self) -> None:
         if self.state not in _STATE_BY_NAME:
@@ -288,6 +291,7 @@ class Announce(Packed, frozen=True, tag="round"):
     - `optimizer`, `damping`, `rate_share`, `distance`: how a sender of 0.7.0 scales its learning
       rate. They are not read. With these defaults, such a partner leaves its rate alone.
     - `change_damping`: the sender's damping (`learner.job.damping`).
+    - `training`: as in `TrainState`, before this round's turn.
     """
 
     run: str
@@ -304,6 +308,7 @@ class Announce(Packed, frozen=True, tag="round"):
     rate_share: Annotated[float, msgspec.Meta(ge=0, le=1), since(JOINT_MODEL_SINCE)] = 0.0
     distance: Annotated[int, msgspec.Meta(ge=0, le=1000), since(JOINT_MODEL_SINCE)] = 0
     change_damping: Annotated[float, msgspec.Meta(ge=0), since(OUTER_RULE_SINCE)] = UNDAMPED
+    training: Annotated[Count, since(TRAINING_SINCE)] = 0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.lag)

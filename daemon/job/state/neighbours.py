@@ -376,6 +376,15 @@ class View:
         neighbour = self._valid_report(peer)
         return 0 if neighbour is None else neighbour.earlier
 
+    def training(self, peer: str) -> int:
+        """A lower bound of the training in a neighbour's model; 0 if it has told none."""
+        neighbour = self._valid_report(peer)
+        if neighbour is None or neighbour.state is None:
+            return 0
+        # As with its round, an announcement can be newer than its last state.
+        announced = (note.training for note in neighbour.announced.values())
+        return max([neighbour.state.training, *announced])
+
     def is_loading(self, run: str) -> bool:
         """Whether a neighbour of this run is loading a trained model."""
         return any(

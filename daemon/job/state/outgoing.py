@@ -53,6 +53,7 @@ def train_state_of(progress: Progress) -> TrainState:
         # `about` rounds the number. With differential privacy, it is not sent at all.
         samples=0 if progress.is_private else about(progress.data.samples),
         trained=trained,
+        training=position.training,
         company=group_size,
         facts=progress.data.inputs_digest,
         preparation=progress.data.preparation,

@@ -129,6 +129,7 @@ class Position:
     round: int = 0
     rounds: int = 0
     earlier: int = 0  # rounds in which earlier runs trained the model
+    training: int = 0  # the model's count (`learner.slices.training`)
     # During a long round: the completed batches of its local work, and their total number.
     step: int = 0
     steps: int = 0

@@ -45,6 +45,7 @@ from learner.job.settings import Job
 from learner.protocol.messages import Bootstrap, Bootstrapped, Configured
 from learner.protocol.shared_memory import Payload
 from learner.protocol.tensors import MAX_BYTES, decode, differences
+from learner.slices import training
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import Offer
 
@@ -284,6 +285,7 @@ class Bootstrapper:
             round = self.take_up_round(donors, at_least=command.round)
         results = {"accuracy": reply.accuracy, "test_loss": reply.test_loss}
         self._counter.on_model_replaced(earlier=command.earlier)
+        self._counter.on_counted(command.training)
         await evaluate_last(self._local, self._learner)
         data = {"round": round, **results, "neighbours": sorted(donors)}
         self._local.report("train.bootstrapped", data)
@@ -340,6 +342,7 @@ class Bootstrapper:
             earlier=earlier_rounds,
             fragment=fragment,
             is_last=is_last,
+            training=self._training_of(models, round=newest_round),
         )
         try:
             reply, _ = await self._learner.call(command, Bootstrapped, payload)
@@ -347,6 +350,13 @@ class Bootstrapper:
             log.warning("the neighbours' models cannot be used: %s", error)
             return None
         return tuple(models), command, reply
+
+    def _training_of(self, donors: Iterable[str], *, round: int) -> int:
+        """Return the count of the donors' average. An older release tells none. Its model has at
+        least one owner's rounds, and continues this peer's."""
+        told = self._highest_credible(map(self._local.view.training, donors))
+        at_least = max(round, self._local.progress.position.training)
+        return training.possible(told or at_least, round=round)
 
     def _highest_credible(self, claims: Iterable[int]) -> int:
         """Return the highest of the donors' claims, apart from the b highest, which may be lies."""

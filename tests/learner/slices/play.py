@@ -33,7 +33,9 @@ def new_head(terms, names, state="first", round=1):
         name: MemberState(round, 0, "", 0, False, {}, False, partners=frozenset(names) - {name})
         for name in names
     }
-    return founded(first_head(terms, states, me=names[0], turn=Turn()), state=state)
+    training = (round - 1) * len(names)
+    head = first_head(terms, states, me=names[0], turn=Turn(), training=training)
+    return founded(head, state=state)
 
 
 def status_at(head, **fields):

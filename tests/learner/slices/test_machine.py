@@ -512,6 +512,16 @@ def test_a_newcomer_tries_each_donor_and_then_trains_by_itself(play):
     assert play.machine.status == OUTSIDE
 
 
+@pytest.mark.parametrize(("span", "donors"), [(1, []), (3, ["c"])])
+def test_a_newcomer_whose_donor_fails_does_not_go_back_to_an_earlier_round(play, span, donors):
+    head = restart(play)
+    play.tell(c=status_at(replace(head, digest="stale", round=4, training=10)))
+    play.handle(events.Trained(Report(), True, 7, span=span))
+    play.fail("b")
+    assert [fetch.peer for fetch in play.wanted(STATE)] == donors
+    assert isinstance(play.work, events.Left) == (not donors)
+
+
 def test_a_newcomer_keeps_a_share_for_the_rounds_that_it_has_trained_by_itself(play):
     head = restart(play)
     for round in 1, 2, 3:

@@ -24,6 +24,7 @@ from learner.slices.history import (
     Result,
     ResultHeader,
 )
+from learner.slices.neighbours import outlook_of
 from learner.slices.succession import Terms, first_head, founded, joined, next_head
 
 WEIGHTS = 10**7
@@ -44,7 +45,9 @@ def states_of(names, line=LINE, **fields):
 
 
 def head_of(names):
-    return founded(first_head(TERMS, states_of(names), me=names[0], turn=Turn()), state="first")
+    return founded(
+        first_head(TERMS, states_of(names), me=names[0], turn=Turn(), training=0), state="first"
+    )
 
 
 def entry_of(head, names=None, *, lines=(), reach=(), report=REPORT, skipped=()):
@@ -79,7 +82,16 @@ def test_training_counts_each_contribution_to_each_part():
     head = head_of("abc")
     assert after(entry_of(head)).training == head.training + 3 * MAX_PARTS
     assert after(entry_of(head, "ab", skipped=[2])).training == head.training + 2 * 64
-    assert head_of("abcd").training > head.training
+
+
+def test_a_new_history_has_the_training_of_its_model_whatever_its_round_and_founders():
+    for names in ("ab", "abcd"):
+        head = first_head(TERMS, states_of(names), me="a", turn=Turn(), training=123)
+        assert head.training == 123 * MAX_PARTS
+
+
+def test_of_two_equally_trained_new_histories_that_with_more_founders_wins():
+    assert outlook_of(head_of("abcd"), partners=0) > outlook_of(head_of("abc"), partners=0)
 
 
 def test_a_member_with_nothing_to_add_adds_no_training():
@@ -146,7 +158,7 @@ def test_a_slow_member_reduces_if_only_it_reaches_a_joiner_that_is_not_counted_y
 
 def test_a_founder_whose_line_is_not_measured_gets_the_usual_slice_and_bits():
     states = states_of("abc", rates=dict.fromkeys("ab", LINE / 2))
-    head = first_head(TERMS, states, me="a", turn=Turn())
+    head = first_head(TERMS, states, me="a", turn=Turn(), training=0)
     assert Counter(head.parts) == dict.fromkeys(range(3), MAX_PARTS // 3)
     assert head.bits_of("c") == head.bits_of("a")
 
@@ -160,14 +172,14 @@ def test_founders_that_lack_a_link_reduce_nothing():
     states = states_of("abcd")
     for name in "ad":
         states[name] = dataclasses.replace(states[name], partners=frozenset("bc"))
-    assert first_head(TERMS, states, me="a", turn=Turn()).reducers == ("b", "c")
+    assert first_head(TERMS, states, me="a", turn=Turn(), training=0).reducers == ("b", "c")
 
 
 @pytest.mark.parametrize("round", [1, 3])
 def test_a_member_at_another_round_is_no_founder(round):
     states = {name: dataclasses.replace(state, round=2) for name, state in states_of("abc").items()}
     states["c"] = dataclasses.replace(states["c"], round=round)
-    assert first_head(TERMS, states, me="a", turn=Turn()).members.keys() == {"a", "b"}
+    assert first_head(TERMS, states, me="a", turn=Turn(), training=0).members.keys() == {"a", "b"}
 
 
 def test_a_head_with_too_many_members_has_no_more_slices_than_others_accept():
@@ -277,7 +289,7 @@ def test_one_reducer_cannot_invent_a_slowness():
     "fields", [{"line": 1000 * LINE}, {"wants_whole": True}, {"lacks_kernels": True}]
 )
 def test_no_history_is_founded_if_whole_models_are_better(fields):
-    assert first_head(TERMS, states_of("abc", **fields), me="a", turn=Turn()) is None
+    assert first_head(TERMS, states_of("abc", **fields), me="a", turn=Turn(), training=0) is None
 
 
 def test_a_result_names_who_has_contributed_and_keeps_a_missing_members_weight():

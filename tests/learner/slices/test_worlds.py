@@ -3,12 +3,19 @@
 import pytest
 
 from tests.conftest import SEED
-from tests.learner.slices.world import EXCHANGE_S, STATE_S, TURN_S, World, world_of
+from tests.learner.slices.world import (
+    EXCHANGE_S,
+    STATE_S,
+    TURN_S,
+    World,
+    interrupted_world_of,
+    world_of,
+)
 
 HEALED_WITHIN_S = 3 * (TURN_S + EXCHANGE_S) + STATE_S
 
 
-def check(owners, seeds):
+def check(owners, seeds, world_of=world_of):
     for seed in seeds:
         print(f"{owners} owners, seed {seed}")
         assert world_of(owners, seed).check() <= HEALED_WITHIN_S
@@ -50,6 +57,24 @@ def test_fixed_histories_heal(owners, count):
 def test_2000_drawn_histories_heal(owners, count):
     first = 1000 * (1 + SEED)
     check(owners, range(first, first + count))
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(("owners", "seed"), [(3, 21), (3, 29), (5, 6), (5, 10), (5, 17)])
+def test_a_majority_that_has_restarted_keeps_its_model_when_a_minority_returns(owners, seed):
+    check(owners, [seed], interrupted_world_of)
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize(("owners", "count"), [(3, 24), (4, 12), (9, 4)])
+def test_fixed_histories_with_pauses_and_restarts_of_all_heal(owners, count):
+    check(owners, range(100, 100 + count), interrupted_world_of)
+
+
+@pytest.mark.parametrize(("owners", "count"), [(3, 160), (4, 80), (5, 48), (9, 12)])
+def test_300_drawn_histories_with_pauses_and_restarts_of_all_heal(owners, count):
+    first = 1000 * (1 + SEED)
+    check(owners, range(first, first + count), interrupted_world_of)
 
 
 @pytest.mark.quick

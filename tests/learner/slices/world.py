@@ -7,7 +7,7 @@ its own log of which changes have reached each reducer.
 import heapq
 import random
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import combinations, count
 
 from learner.job.member_state import MemberState
@@ -26,6 +26,13 @@ STATE_S = 12.0  # the download of a joint state
 PATIENCE_S = 15.0
 TICK_S = 1.0
 FAULTS = ("down", "flap", "split", "pause", "restart", "death", "join", "refusal")
+# These hit all owners together.
+INTERRUPTIONS = (
+    "restart of all",
+    "restart beside a pause",
+    "restart beside a split",
+    "pause of all",
+)
 
 
 def terms_of(owners, rounds=10_000, **plan):
@@ -46,10 +53,13 @@ class Payload(bytes):
 
 @dataclass(frozen=True)
 class Model:
-    """`parts` has a sorted tuple of turns for each part."""
+    """`parts` has a sorted tuple of turns for each part. `changes` is the world's own count of
+    the changes in all parts, and `training` is what a daemon keeps with the model."""
 
     parts: tuple
     round: int = 0
+    changes: int = 0
+    training: int = 0
 
     @property
     def digest(self):
@@ -189,7 +199,8 @@ class Owner:
             name: MemberState(round, 0, "", 0, False, {}, False, partners=founders - {name})
             for name in founders
         }
-        head = first_head(world.terms, states, me=self.name, turn=Turn())
+        training = self.model.training
+        head = first_head(world.terms, states, me=self.name, turn=Turn(), training=training)
         head = founded(head, state=self.model.digest)
         return self.handle(events.Trained(Report(), True, round, head))
 
@@ -228,27 +239,46 @@ class Owner:
         assert entry.head.state == self.model.digest
         parts = list(self.model.parts)
         counted = entry.slices_counting(self.name) if self.sent else ()
+        changes = self.model.changes
         for number, result in entry.results.items():
+            changes += len(world.arrived[result.header.sha256]) * len(result.payload.turns)
             for part, turns in result.payload.turns.items():
                 parts[part] += turns
                 if number in counted:
                     self.remainder[part] = ()
         self.sent = False
-        self.model = Model(tuple(parts), entry.head.next_round)
+        command, _ = commands.mix_command(entry, me=self.name)
+        self.model = Model(tuple(parts), command.round, changes, command.training)
         self.checkpoints = [*self.checkpoints[-3:], self.model]
         self.handle(events.Applied(self.model.digest))
         head = self.machine.head
+        assert head.training <= changes, "a head claims training that its model lacks"
         world.entries.setdefault(head.digest, (world.now, entry))
         self.begin()
 
     def on_take(self, work):
         if not work.state.is_known(work.state.head, self.model.digest):
             self.world.downloads.append(self.world.now)
-        self.model = Model(work.state.payload.parts, work.state.head.round)
+        model = replace(work.state.payload, round=work.state.head.round)
+        self.check_no_loss(model)
+        self.model = model
         # A real turn is relative to this owner's model, which had the earlier ones.
         kept = self.remainder[0][-1:] if work.keeps_turn else ()
         self.drop_remainder(kept)
         self.handle(events.Taken(is_valid=True))
+
+    def check_no_loss(self, taken):
+        """A model that most owners hold must not lose steps to another one."""
+        world = self.world
+        holders = sum(owner.model.digest == self.model.digest for owner in world.owners.values())
+        if 2 * holders <= len(world.names) or taken.changes >= self.model.changes:
+            return
+        assert taken.round >= self.model.round, "a majority goes back to a minority's model"
+        # An owner without a history follows a later round. Any other compares the histories as
+        # they will be after their next exchanges.
+        if self.machine.exchange is not None:
+            next_changes = (len(world.names) - holders) * len(taken.parts)
+            assert taken.changes + next_changes >= self.model.changes, "a majority loses steps"
 
     def on_left(self, work):
         self.drop_remainder(())
@@ -408,6 +438,38 @@ class World:
         self.after(at + lasts_s, change, -1)
         self.calm_at = max(self.calm_at, at + lasts_s)
 
+    def restart(self, names, at):
+        """Each begins again from one of its checkpoints, and without a history."""
+        for name in names:
+            back_at = at + self.random.uniform(0.5, 3)
+            self.after(at, self.crash, name)
+            self.after(back_at, self.start, name)
+            self.calm_at = max(self.calm_at, back_at)
+
+    def add_interruptions(self, kinds):
+        """Start the owners. The interruptions come when the model has much to lose."""
+        draw = self.random.uniform
+        at = draw(40, 90)
+        for kind in kinds:
+            few = self.random.sample(self.names, self.random.randint(1, (len(self.names) - 1) // 2))
+            most = [name for name in self.names if name not in few]
+            lasts_s = draw(20, 90)
+            if kind == "restart of all":
+                self.restart(self.names, at)
+            elif kind == "pause of all":
+                for name in self.names:
+                    self.hold(self.paused, [name], at + draw(0, 2), lasts_s + draw(0, 10))
+            elif kind == "restart beside a pause":
+                self.hold(self.paused, few, at, lasts_s)
+                self.restart(most, at + draw(0, lasts_s))
+            else:
+                across = [(a, b) for a, b in self.pairs if (a in few) != (b in few)]
+                self.hold(self.cuts, across, at, lasts_s)
+                self.restart(most, at + draw(0, lasts_s))
+            at += draw(0, 60)
+        for name in self.names:
+            self.start(name)
+
     def add_faults(self, kinds):
         """Start the owners. At least two stay alive."""
         draw = self.random.uniform
@@ -493,4 +555,12 @@ class World:
 def world_of(owners, seed):
     world = World(owners, seed)
     world.add_faults(world.random.choices(FAULTS, k=world.random.randint(1, 6)))
+    return world
+
+
+def interrupted_world_of(owners, seed):
+    """The seed's number chooses the first interruption."""
+    world = World(owners, seed)
+    later = world.random.choices(INTERRUPTIONS, k=world.random.randint(0, 2))
+    world.add_interruptions([INTERRUPTIONS[seed % len(INTERRUPTIONS)], *later])
     return world
