@@ -22,7 +22,7 @@ from learner.aggregation.pieces import Vector, dense, first_row
 from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm, is_built_in
 from learner.algorithms.joint import START
-from learner.algorithms.scaffold import use_damping
+from learner.algorithms.scaffold import Scaffold, use_damping
 from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
 from learner.exchange.codecs import is_finite
@@ -42,6 +42,7 @@ from learner.exchange.plain import PlainGossip
 from learner.exchange.sliced import SlicedExchange
 from learner.exchange.wire_format import split
 from learner.job.forms import CopyForm, Form, MinusOwnEarlier, Whole
+from learner.model.fragments import take_to_cpu
 from learner.protocol.channel import Received
 from learner.protocol.messages import Encode, Meet, Message, Mix, OfferMerge, RunLocal
 from learner.protocol.shared_memory import Pool
@@ -87,21 +88,35 @@ class GossipExchange:
         self._unencoded: Vector | None = None  # a planned round's message, until `encode`
         self._sent: Sent | None = None  # until the round is mixed
         self._is_unmixed = False  # whether the model may have steps that no partner has mixed yet
+        self._kept_weights: Tensor | None = None  # see `keep_weights`
         self._is_last = False  # whether this round's message is the last of a run with a plan
 
     @property
     def weights_before_turn(self) -> Tensor | None:
         """The weights after the last exchange, float32 [1, k], while a turn is not mixed yet. A
         joining peer must get these, or the mean would count this turn's steps twice. None at other
-        times, and if they are not kept: only `scaffold` and a joint model keep them."""
+        times, and if they are not kept."""
+        if self._kept_weights is not None:
+            return self._kept_weights
         algorithm = self._algorithm
         return algorithm.memory.get(START) if self._is_unmixed and is_built_in(algorithm) else None
+
+    def keep_weights(self) -> None:
+        """Before a turn, copy `weights_before_turn`, unless `scaffold` or a joint model has them.
+        An async job and one with fragments never have a model in which all steps are mixed."""
+        algorithm = self._algorithm
+        if self._is_async or algorithm.fragments.count > 1:
+            return
+        has_start = isinstance(algorithm, Scaffold) or START in algorithm.memory
+        if not (has_start and is_built_in(algorithm)) and self._round.weight_ranges:
+            self._kept_weights = take_to_cpu(algorithm.x, self._round.weight_ranges)
 
     def forget(self) -> None:
         """Drop the round's message, because the round is complete or begins anew."""
         self._unencoded = None
         self._sent = None
         self._is_unmixed = False
+        self._kept_weights = None
         self.sliced.on_turn(None)
 
     def on_model_replaced(self) -> None:
@@ -118,6 +133,7 @@ class GossipExchange:
         if isinstance(command, OfferMerge):
             self.neighbours.clear()
             self._is_unmixed = False  # the merge mixes the last steps too
+            self._kept_weights = None
         return nullcontext()
 
     def state(self) -> State:

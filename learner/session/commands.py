@@ -271,6 +271,8 @@ class Session:
         # Drop what is left of earlier commands, including a round that was begun but not mixed.
         self._joining.drop_unused_copy()
         self._exchange.forget()
+        if self._gossip is not None and not command.rests:
+            self._gossip.keep_weights()
         clock = self._algorithm.clock if self._script is None else self._script.clock
         if clock is not None:
             clock.effective = command.effective_steps

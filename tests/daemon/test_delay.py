@@ -257,6 +257,7 @@ def test_snapshots_evaluations_and_checkpoints_have_the_rounds_model(job, tmp_pa
         return reply, bytes(data)
 
     learner, working = configured(), []
+    _, before = ask(learner, messages.Snapshot())
     _, sent = ask(learner, RunLocal(1))
     loss = ask(learner, messages.Evaluate())[0].test_loss
 
@@ -272,7 +273,7 @@ def test_snapshots_evaluations_and_checkpoints_have_the_rounds_model(job, tmp_pa
     ask(learner, messages.SaveCheckpoint())
     assert ask(configured(), RunLocal(1))[0].steps == 1  # and one before the mixing
     assert working == [messages.Working(2, done, 4) for done in (0, 1)]
-    assert ask(learner, messages.Snapshot())[1] == sent
+    assert ask(learner, messages.Snapshot())[1] == before != sent  # a joiner gets no unmixed steps
     assert ask(learner, messages.Evaluate())[0].test_loss == loss
 
     assert ask(learner, Mix.of_whole(1, 0.5, (0.5,)), bytes(len(sent)))[0].loss is None
