@@ -41,6 +41,7 @@ class RoundCounter:
         self._local = setup.local
         self._exchange = exchange
         self._rounds = setup.job.training.rounds
+        self._peers_needed = setup.job.peers_needed
         position = setup.local.progress.position
         self._position = position
         self.restore(
@@ -57,6 +58,13 @@ class RoundCounter:
         # next one are not in the model.
         is_outdated = bool(history) and history[-1].round - history[-1].span > position.round
         self.repeats = 0 if exchange.is_all_or_nothing or is_outdated else repeats(history)
+        self._interrupted = 0  # those of the repeats in which a needed partner has dropped out
+
+    @property
+    def used_rounds(self) -> int:
+        """How many of the job's rounds are used up: the completed ones, and the repeats. A turn
+        that has lost a partner that the job needs uses up none, because it is to be done again."""
+        return self._position.round + max(0, self.repeats - self._interrupted)
 
     @staticmethod
     def restore(position: Position, *, round: int, trained: int, rounds: int) -> None:
@@ -144,9 +152,20 @@ class RoundCounter:
         if counts:
             self._position.round = number
             self.repeats = 0
+            self._interrupted = 0
         # If the exchange is all or nothing, such a round is discarded, and has trained nothing.
         elif not self._exchange.is_all_or_nothing:
+            if self._is_interrupted():
+                self._interrupted += 1
             self.repeats += 1
+
+    def _is_interrupted(self) -> bool:
+        """Whether a turn that does not count has lost a partner that the job needs. That may be
+        back already after the first try. Later tries are also taken beside peers that count as
+        ready, but will never be partners."""
+        if self._peers_needed == 1:
+            return False
+        return not self.repeats or self._local.trainers.count_ready() < self._peers_needed
 
     def continue_at(self, number: int) -> None:
         """Continue after round `number` once this peer has caught up: end the repeated rounds, and

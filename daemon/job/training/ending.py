@@ -2,7 +2,8 @@
 
 Rules kept here:
 - a round that a peer repeats without partners (`RoundCounter.repeats`) does not advance the round's
-  number, but it uses up one of the job's rounds;
+  number, but it uses up one of the job's rounds. Not so if the job needs the partner that has just
+  dropped out: the last round waits for its return, like any other;
 - a run of training scripts ends when all of them have ended. A member that is interrupted then (it
   is stalled, paused or away, or has lost its script) is awaited for a limited time;
 - a peer whose script has ended does not run ahead of the peers that still train. Its rounds take no
@@ -59,9 +60,8 @@ class Ending:
 
     def is_due(self) -> bool:
         """Whether no further round follows."""
-        trained_rounds = self._local.progress.position.round + self._counter.repeats
         # `monitors.stop` is set if the models have converged, and the job says to stop then.
-        is_over = trained_rounds >= self._job.training.rounds or self._monitors.stop
+        is_over = self._counter.used_rounds >= self._job.training.rounds or self._monitors.stop
         return is_over or self.is_agreed or self._lacks_updates
 
     def awaited_by_idle_peer(self) -> set[str]:
