@@ -4,7 +4,9 @@ import json
 from contextlib import ExitStack
 
 import pytest
+from safetensors.torch import load_file
 
+from learner.exchange.peer import TRAINING
 from tests.releases.networks import Network, outcome_of, stop
 from tests.releases.programs import RELEASES, TODAY
 from tests.releases.test_studies import LIMIT_S
@@ -13,6 +15,7 @@ pytestmark = pytest.mark.gate
 
 WITH_PLANS = [release.commit for release in RELEASES if release.protocol >= 22]
 WITH_SLICES = [release.commit for release in RELEASES if release.protocol >= 25]
+WITHOUT_COUNT = [release.commit for release in RELEASES if release.protocol == 25]
 BEFORE_SLICES = [commit for commit in WITH_PLANS if commit not in WITH_SLICES]
 WITH_SCALED_STEPS = ["b7cd5bc0"]  # it scales the rate of every script with SGD
 THREE = ("ann", "bob", "cy")
@@ -67,6 +70,10 @@ def network(tmp_path_factory):
 
 def history_of(peer):
     return peer.call("metrics.get", limit=2 * ROUNDS)["history"]
+
+
+def newest_checkpoint(peer):
+    return load_file(max(peer.data_dir.rglob("checkpoint-*.safetensors")))
 
 
 def is_compressed(row):
@@ -190,6 +197,24 @@ def test_a_sliced_run_that_was_killed_goes_on_to_one_final_model(network, commit
     for peer in peers:
         assert peer.call("job.show")["run"] == run
         check_compressed(peer, after=STOPS_IN + 4, partners=2)
+
+
+@pytest.mark.parametrize("commit", WITHOUT_COUNT)
+def test_the_training_in_a_releases_checkpoint_is_counted_from_its_stored_rounds(network, commit):
+    (network.folder / "job.toml").write_text(JOB.replace("min_peers = 2", "min_peers = 3"))
+    ann = network.daemon("ann", commit, "--job", str(network.folder / "job.toml"))
+    peers = [ann, *(network.daemon(name, commit, "--join", ann.ticket) for name in THREE[1:])]
+    scripts = [network.script(peer, commit, peer.name, str(STOPS_IN)) for peer in peers]
+    for script in scripts:
+        script.stdout.readline()
+    stop(*(peer.process for peer in peers))
+    stop(*scripts)
+    assert TRAINING not in newest_checkpoint(ann)
+
+    peers = [network.daemon(name, TODAY) for name in THREE]
+    check_one_final_model([network.script(peer, TODAY, peer.name) for peer in peers])
+    for peer in peers:
+        assert newest_checkpoint(peer)[TRAINING] == 3 * ROUNDS
 
 
 @pytest.mark.parametrize("commit", WITH_SCALED_STEPS)

@@ -59,6 +59,8 @@ class OneModel:
         repeats = self.repeats
         if repeats and tally is not None and tally.last_round > self._local.progress.position.round:
             repeats -= 1  # the tally has counted the first try of the repeated round
+        if tally is not None:  # it also has those before the partners returned
+            repeats = max(repeats, tally.repeated_rounds)
         # The rounds are this peer's vote for its model. An imported model (`is_replaced`) has none.
         rounds = 0 if tally is None or tally.is_replaced else tally.rounds + repeats
         unmixed_rounds = 0  # how many rounds mixed with no other peer

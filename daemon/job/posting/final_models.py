@@ -238,10 +238,8 @@ class FinalModels:
         unmixed = self._notices.read(UNMIXED, local.progress.run)
         for peer, earlier in self._continued_rounds(statements.values()).items():
             # Rounds that were repeated alone come on top of the completed ones.
-            max_rounds = min(
-                local.progress.position.rounds, completed_rounds + unmixed.get(peer, 0)
-            )
-            counts[peer] = min(max(completed_rounds, max_rounds), counts.get(peer, 0) + earlier)
+            max_rounds = completed_rounds + unmixed.get(peer, 0)
+            counts[peer] = min(max_rounds, counts.get(peer, 0) + earlier)
         # A member without any statement has not trained, and so counts as ended.
         unconfirmed = {peer for peer, statement in statements.items() if not statement.is_final}
         unconfirmed -= self.posted().keys()

@@ -180,7 +180,9 @@ class Rounds:
         if self._exchange.is_all_or_nothing:
             self._announce_spent(not done.steps and (done.ended or self._ledger.is_spent))
         if done.steps:
-            local.contribution.on_steps(number, local.progress.data.samples, span=turn.span)
+            samples = local.progress.data.samples
+            is_repeat = self._counter.repeats > 0
+            local.contribution.on_steps(number, samples, span=turn.span, is_repeat=is_repeat)
             await self._ledger.on_steps()
         vectors = await self._exchange.planner.encode(done, vectors)
         return done, self._outgoing(vectors)

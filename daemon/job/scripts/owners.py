@@ -11,7 +11,8 @@ Rules kept here:
   These logs give every owner's rounds (`daemon.job.state.attendance`);
 - rounds in which a network split has cut the owner's group off from the others do not count;
 - a peer without partners repeats its round. If the run ends like that, the repeats are rounds of
-  the run, in which no other owner took part;
+  the run, in which no other owner took part. If its partners return, its repeats are in the model
+  on top of the run's rounds. An owner with many of them counts as missing too;
 - the owners are fixed at the run's end. What they tell later still completes their entries, until
   the next run begins. But a missing owner stays missing, because it may have trained another model
   meanwhile;
@@ -64,6 +65,8 @@ IS_AWAY = "its daemon does not answer"
 WAS_ALONE = "its updates reached no partner"
 CAME_LATE = "it has joined late, or was away for a while"
 WAS_SPLIT_OFF = "but its group was split off from the others in {} of them"
+TRAINED_ON_ALONE = "but it has trained {} more alone"
+NO_REPORT = Rounds(trained=0, alone=None, has_ended=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -343,7 +346,7 @@ class RunOwners:
         is_steady = has_steady_partners(self._job)
         unmarked = [owner for owner in owners if not owner.missing]
         for owner in unmarked:
-            report = reports.get(owner.peer, Rounds(trained=0, alone=None, has_ended=False))
+            report = reports.get(owner.peer, NO_REPORT)
             active = last_round - self._absent_rounds[owner.peer]
             rounds = rounds_taken_part(
                 short(owner.peer), report, logs, is_steady=is_steady, active=active
@@ -396,13 +399,25 @@ class RunOwners:
                     continue
             has_too_few_rounds = owner.rounds < needed_rounds
             owner.is_pending = has_too_few_rounds and owner.peer in pending
-            if has_too_few_rounds and not owner.is_pending:
+            report = reports.get(owner.peer, NO_REPORT)
+            trained = report.trained
+            if not has_too_few_rounds and self._has_trained_on_alone(report, last_round):
+                owner.missing = TRAINED_ON_ALONE.format(trained - owner.rounds)
+            elif has_too_few_rounds and not owner.is_pending:
                 # It was alone if it has trained enough and was never seen absent, and its rounds
                 # alone explain at least half of the rounds that it lacks.
-                trained = reports[owner.peer].trained if owner.peer in reports else 0
                 was_alone = trained >= max(needed_rounds, (most_rounds + owner.rounds) / 2)
                 was_alone &= not self._absent_rounds[owner.peer]
                 owner.missing = WAS_ALONE if was_alone else self._why_missing(owner, last_round)
+
+    def _has_trained_on_alone(self, report: Rounds, last_round: int) -> bool:
+        """Whether an owner has trained many rounds alone, on top of those of the run."""
+        # In an async job that ends early, a quicker owner is beyond this peer's last round.
+        training = self._job.training
+        run_rounds = training.rounds if training.mode == "async" else last_round
+        on_top = min(report.alone or 0, report.trained - run_rounds)
+        # One lost exchange makes a peer repeat its round, even in a very short run.
+        return on_top > 1 and run_rounds < MIN_FRACTION * (run_rounds + on_top)
 
     def _why_missing(self, owner: Owner, last_round: int) -> str:
         peer = owner.peer

@@ -6,7 +6,8 @@ model are its *inherited parts*. A *gap* is a reason why contributors may be mis
 release has trained the model (OLDER), it was IMPORTED, or it has too MANY sites.
 
 Rules kept here:
-- a round counts once, even if it is repeated without partners or after a crash;
+- a round counts once, even if it is repeated without partners or after a crash. But the steps of a
+  try without partners stay in the model, so such tries have a count of their own;
 - a round is *unmixed* until this peer has exchanged models with a partner. An exchange goes both
   ways, so a partner's message is taken as the sign that this peer's message was used too, unless
   the exchange says that it was not;
@@ -57,6 +58,7 @@ class Tally(msgspec.Struct, kw_only=True):
     # and round 6 has one, then round 5 stays unmixed.
     unmixed_rounds: int = 0
     open_rounds: int = 0
+    repeated_rounds: int = 0  # trained alone, and then begun again; they are not in `rounds`
     earlier_unmixed_rounds: int = 0  # the unmixed rounds of the runs that this run continues
     mixed_rounds: MixedRounds = {}  # by partner: the rounds mixed with it; only for scripts
     # The total duration of the rounds, and the Unix times at which training began and ended.
@@ -213,8 +215,11 @@ class Contribution:
         if self.tally is not None and not self.tally.has_final_model:
             self.tally.epsilon = epsilon
 
-    def on_steps(self, number: int, records: int, *, span: int = 1) -> None:
-        """Count a turn on `records` records, whose `span` rounds end with round `number`."""
+    def on_steps(
+        self, number: int, records: int, *, span: int = 1, is_repeat: bool = False
+    ) -> None:
+        """Count a turn on `records` records, whose `span` rounds end with round `number`.
+        `is_repeat` is true if the turn before it had no partner, and has not advanced the run."""
         if (tally := self.tally) is None:
             return
         tally.records = records
@@ -228,6 +233,12 @@ class Contribution:
         tally.is_replaced = False
         tally.ended_at = time.time()
         tally.began_at = tally.began_at or tally.ended_at
+        if is_repeat:  # this turn takes the place of that one
+            tally.repeated_rounds += tally.open_rounds or span
+            tally.rounds -= tally.open_rounds
+            tally.unmixed_rounds -= tally.open_rounds
+            tally.last_round -= tally.open_rounds
+            tally.open_rounds = 0
         if number > tally.last_round:
             tally.open_rounds = min(span, number - tally.last_round)
             tally.rounds += tally.open_rounds

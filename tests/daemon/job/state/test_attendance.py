@@ -61,3 +61,29 @@ def test_a_round_in_which_the_own_change_was_not_counted_stays_unmixed():
         contribution.on_steps(number, 10)
         contribution.on_round(1.0, has_mixed=True, sits_out=sits_out)
     assert (contribution.tally.rounds, contribution.tally.unmixed_rounds) == (3, 1)
+
+
+@pytest.mark.parametrize(
+    ("turns", "rounds", "unmixed", "repeated"),
+    [
+        ([(5, 1, "alone")] * 3 + [(5, 1, "mixed")], 1, 0, 3),
+        ([(8, 4, "alone"), (5, 1, "alone"), (5, 1, "mixed"), (8, 3, "mixed")], 4, 0, 5),
+        (
+            [(5, 1, "alone"), (5, 1, "alone"), (5, 1, "alone, then a jump"), (9, 1, "mixed")],
+            2,
+            1,
+            2,
+        ),
+        ([(5, 1, "mixed"), (5, 1, "mixed")], 1, 0, 0),  # as after a crash
+    ],
+)
+def test_each_try_of_a_round_that_stays_in_the_model_counts_once(turns, rounds, unmixed, repeated):
+    contribution = Contribution(None, lambda: False)
+    tally = contribution.tally = Tally(last_round=4)
+    is_repeat = False
+    for number, span, end in turns:
+        contribution.on_steps(number, 10, span=span, is_repeat=is_repeat)
+        contribution.on_round(1.0, has_mixed=end == "mixed")
+        is_repeat = end == "alone"
+    assert (tally.rounds, tally.unmixed_rounds) == (rounds, unmixed)
+    assert tally.repeated_rounds == repeated
