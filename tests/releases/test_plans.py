@@ -6,7 +6,9 @@ from contextlib import ExitStack
 import pytest
 from safetensors.torch import load_file
 
+from daemon.job.training.checkpoint_folders import checkpoint_dir
 from learner.exchange.peer import TRAINING
+from learner.metadata.checkpoint_metadata import checkpoint_files
 from tests.releases.networks import Network, outcome_of, stop
 from tests.releases.programs import RELEASES, TODAY
 from tests.releases.test_studies import LIMIT_S
@@ -72,8 +74,8 @@ def history_of(peer):
     return peer.call("metrics.get", limit=2 * ROUNDS)["history"]
 
 
-def newest_checkpoint(peer):
-    return load_file(max(peer.data_dir.rglob("checkpoint-*.safetensors")))
+def newest_checkpoint(peer, run):
+    return load_file(checkpoint_files(checkpoint_dir(peer.data_dir, run))[0])
 
 
 def is_compressed(row):
@@ -207,14 +209,15 @@ def test_the_training_in_a_releases_checkpoint_is_counted_from_its_stored_rounds
     scripts = [network.script(peer, commit, peer.name, str(STOPS_IN)) for peer in peers]
     for script in scripts:
         script.stdout.readline()
+    run = ann.call("job.show")["run"]
     stop(*(peer.process for peer in peers))
     stop(*scripts)
-    assert TRAINING not in newest_checkpoint(ann)
+    assert TRAINING not in newest_checkpoint(ann, run)
 
     peers = [network.daemon(name, TODAY) for name in THREE]
     check_one_final_model([network.script(peer, TODAY, peer.name) for peer in peers])
     for peer in peers:
-        assert newest_checkpoint(peer)[TRAINING] == 3 * ROUNDS
+        assert newest_checkpoint(peer, run)[TRAINING] == 3 * ROUNDS
 
 
 @pytest.mark.parametrize("commit", WITH_SCALED_STEPS)

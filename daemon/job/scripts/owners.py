@@ -12,7 +12,7 @@ Rules kept here:
 - rounds in which a network split has cut the owner's group off from the others do not count;
 - a peer without partners repeats its round. If the run ends like that, the repeats are rounds of
   the run, in which no other owner took part. If its partners return, its repeats are in the model
-  on top of the run's rounds. An owner with many of them counts as missing too;
+  on top of the run's rounds. An owner with many more than another counts as missing too;
 - the owners are fixed at the run's end. What they tell later still completes their entries, until
   the next run begins. But a missing owner stays missing, because it may have trained another model
   meanwhile;
@@ -57,6 +57,8 @@ from overlay.wire.entries import State as MemberState
 # A guess. If an owner misses the last third of a run, the accuracy on its classes falls by 13
 # points.
 MIN_FRACTION = 0.9
+# A lost exchange, or a lead over slower partners, makes a healthy peer repeat up to so many rounds.
+FEW_REPEATS = 4
 MAX_OWNERS = 200  # overflow rule: with more owners, the missing owners are entered first
 # A guess at how much later than this peer the others have evaluated their final models.
 LAST_NOTICES_S = 5.0
@@ -399,10 +401,11 @@ class RunOwners:
                     continue
             has_too_few_rounds = owner.rounds < needed_rounds
             owner.is_pending = has_too_few_rounds and owner.peer in pending
-            report = reports.get(owner.peer, NO_REPORT)
-            trained = report.trained
-            if not has_too_few_rounds and self._has_trained_on_alone(report, last_round):
-                owner.missing = TRAINED_ON_ALONE.format(trained - owner.rounds)
+            trained = reports.get(owner.peer, NO_REPORT).trained
+            if not has_too_few_rounds and self._outweighs_others(owner.peer, reports, last_round):
+                owner.is_pending = bool(pending)  # they may report as many rounds
+                if not pending:
+                    owner.missing = TRAINED_ON_ALONE.format(trained - owner.rounds)
             elif has_too_few_rounds and not owner.is_pending:
                 # It was alone if it has trained enough and was never seen absent, and its rounds
                 # alone explain at least half of the rounds that it lacks.
@@ -410,14 +413,17 @@ class RunOwners:
                 was_alone &= not self._absent_rounds[owner.peer]
                 owner.missing = WAS_ALONE if was_alone else self._why_missing(owner, last_round)
 
-    def _has_trained_on_alone(self, report: Rounds, last_round: int) -> bool:
-        """Whether an owner has trained many rounds alone, on top of those of the run."""
+    def _outweighs_others(self, peer: str, reports: dict[str, Rounds], last_round: int) -> bool:
+        """Whether an owner's rounds alone give it far more rounds than the run and another owner
+        have. Owners that were all cut off for as long still have equal parts in the model."""
+        report = reports.get(peer, NO_REPORT)
+        of_others = [other.trained for member, other in reports.items() if member != peer]
         # In an async job that ends early, a quicker owner is beyond this peer's last round.
         training = self._job.training
         run_rounds = training.rounds if training.mode == "async" else last_round
-        on_top = min(report.alone or 0, report.trained - run_rounds)
-        # One lost exchange makes a peer repeat its round, even in a very short run.
-        return on_top > 1 and run_rounds < MIN_FRACTION * (run_rounds + on_top)
+        usual_rounds = max(run_rounds, min(filter(None, of_others), default=0))
+        on_top = min(report.alone or 0, report.trained - usual_rounds)
+        return on_top > FEW_REPEATS and usual_rounds < MIN_FRACTION * (usual_rounds + on_top)
 
     def _why_missing(self, owner: Owner, last_round: int) -> str:
         peer = owner.peer
