@@ -103,6 +103,7 @@ def made():
             keeps_sum=False,
             round=0,
             trained=0,
+            training=0,
         )
         job = Job(training=Training(rounds=ROUNDS), robust=Robust(liars=liars))
         setup = SimpleNamespace(local=local, job=job, configured=ready)

@@ -242,8 +242,9 @@ def test_bootstrap_starts_from_the_weighted_average_at_its_round(ready, small_jo
 
 
 @pytest.mark.quick
-def test_a_donor_leaves_out_the_steps_that_it_has_not_mixed_yet(ready, small_job):
-    donor = ready(with_algorithm("scaffold", small_job))
+@pytest.mark.parametrize("algorithm", ["scaffold", "dpsgd", "gt"])
+def test_a_donor_leaves_out_the_steps_that_it_has_not_mixed_yet(ready, small_job, algorithm):
+    donor = ready(with_algorithm(algorithm, small_job))
     before = model_of(donor)
     sent = local(donor, 1)
     assert torch.equal(model_of(donor), before)
@@ -271,8 +272,9 @@ def test_a_checkpoints_joint_model_ends_with_the_first_plain_round(ready, config
     assert "start" in donor._session._algorithm.memory
     run_rounds([donor], [1])
     assert "start" not in donor._session._algorithm.memory
-    sent = local(donor, 2)
-    assert torch.equal(model_of(donor), sent)
+    mixed = model_of(donor)
+    local(donor, 2)
+    assert torch.equal(model_of(donor), mixed)
 
 
 @pytest.mark.quick
@@ -281,8 +283,9 @@ def test_a_users_algorithm_may_keep_anything_under_the_name_start(ready, small_j
     algorithm = donor._session._algorithm
     algorithm.__class__ = type("Own", (type(algorithm),), {"__module__": "own"})
     algorithm.memory = {"start": torch.zeros(1, 1)}
-    sent = local(donor, 1)
-    assert torch.equal(model_of(donor), sent)
+    before = model_of(donor)
+    local(donor, 1)
+    assert torch.equal(model_of(donor), before)
     mix(donor, 1, 1.0, [], torch.empty(0))
     assert "start" in algorithm.memory
 
@@ -328,7 +331,7 @@ def test_a_mix_of_the_wrong_length_is_refused_and_can_be_repeated(ready, small_j
     learner = ready(small_job)
     sent = local(learner, 1)
     assert mix(learner, 1, 0.5, [0.5], sent[None, :-1]).kind == "layout"
-    assert torch.equal(model_of(learner), sent)
+    assert torch.equal(learner._session._trainer.x[0], sent)
     assert isinstance(mix(learner, 1, 0.5, [0.5], sent[None]), messages.Mixed)
 
 
