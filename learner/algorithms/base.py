@@ -321,6 +321,11 @@ def mixing_device(algorithm: Algorithm) -> torch.device:
     return CPU if algorithm.only_averages and is_built_in(algorithm) else algorithm.x.device
 
 
+def takes_steps(algorithm: Algorithm) -> bool:
+    """Return False for an algorithm that only mixes."""
+    return algorithm._trains  # noqa: SLF001 (a public attribute would be a promise to users)
+
+
 def is_built_in(algorithm: Algorithm) -> bool:
     """Return False for a user's class. That may keep or change tensors, so it gets copies."""
     return type(algorithm).__module__.startswith("learner.")

@@ -20,7 +20,7 @@ from torch import Tensor
 
 from learner.aggregation.pieces import Vector, dense, first_row
 from learner.algorithms import round_of
-from learner.algorithms.base import Algorithm, is_built_in
+from learner.algorithms.base import Algorithm, is_built_in, takes_steps
 from learner.algorithms.joint import START
 from learner.algorithms.scaffold import Scaffold, use_damping
 from learner.attacks.live_attacker import Attacker
@@ -105,7 +105,7 @@ class GossipExchange:
         """Before a turn, copy `weights_before_turn`, unless `scaffold` or a joint model has them.
         An async job and one with fragments never have a model in which all steps are mixed."""
         algorithm = self._algorithm
-        if self._is_async or algorithm.fragments.count > 1:
+        if self._is_async or algorithm.fragments.count > 1 or not takes_steps(algorithm):
             return
         has_start = isinstance(algorithm, Scaffold) or START in algorithm.memory
         if not (has_start and is_built_in(algorithm)) and self._round.weight_ranges:

@@ -242,7 +242,7 @@ def test_bootstrap_starts_from_the_weighted_average_at_its_round(ready, small_jo
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("algorithm", ["scaffold", "dpsgd", "gt"])
+@pytest.mark.parametrize("algorithm", ["scaffold", "dpsgd"])
 def test_a_donor_leaves_out_the_steps_that_it_has_not_mixed_yet(ready, small_job, algorithm):
     donor = ready(with_algorithm(algorithm, small_job))
     before = model_of(donor)

@@ -89,7 +89,7 @@ def test_a_mixing_in_place_that_fails_leaves_the_model_as_it_was(
     learner = ready(replace(small_job, algorithm=Algorithm("dpsgd"), gossip=Gossip(wire=wire)))
 
     def model():
-        return bytes(learner.answer(messages.Snapshot(), b"")[1])
+        return learner._session._trainer.x.numpy().tobytes()
 
     size, before = len(learner.answer(messages.RunLocal(1), b"")[1]), model()
     with monkeypatch.context() as patched:
