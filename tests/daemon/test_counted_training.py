@@ -1,14 +1,18 @@
 """A model holds the steps that its count and the record say. Real scripts, in virtual time."""
 
+import numpy as np
 import pytest
 import trio
+from safetensors.numpy import save_file
 
+from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.round.counter import training_in
 from daemon.job.state.round_result import RoundResult
 from tests.daemon import unreliable_peers
 from tests.daemon.test_healing import befall, end, reach, run_of
 from tests.daemon.test_plans import (
     STEPS,
+    VALUES,
     Network,
     lines_of,
     small_model,  # noqa: F401 (a fixture)
@@ -181,3 +185,69 @@ async def test_a_joiner_starts_without_the_steps_that_its_donors_have_not_mixed(
         assert 4 <= joined["round"] < 11
         assert weights[0] == pytest.approx(weights[1])
         assert sum(weights) == pytest.approx(12 * unreliable_peers.STEPS)
+
+
+# An import.
+
+IMPORTED_COUNT = 5000
+
+
+@pytest.fixture
+def model_file(tmp_path):
+    path = tmp_path / "imported.safetensors"
+    count = np.full(1, IMPORTED_COUNT, np.float32)
+    save_file({"count": count, "w": np.zeros(VALUES, np.float32)}, path)
+    return str(path)
+
+
+@pytest.mark.parametrize("moment", ["in the history", "after a restart", "cut off"])
+async def test_an_import_that_the_joint_model_would_replace_is_refused(peers, model_file, moment):
+    network = Network(lines_of("abc", 0.05), rounds=40, training={"min_peers": 2}, **SLICED)
+    first, _, last = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 12)
+        if moment == "after a restart":
+            await befall(start, network.owners, "restart", 3.0)
+            await last.peer.until(lambda: last.peer.saw("train.bootstrapped"))
+            await last.peer.until_state("training")
+        elif moment == "cut off":
+            start.cut_off("c")
+        with pytest.raises(LearnerFailed, match="Import it when the run has ended"):
+            await last.peer.job.running().import_model(model_file)
+        start.cut_off()
+        await end(network.owners)
+        assert not last.peer.saw("model.imported")
+
+        await last.peer.job.running().import_model(model_file)
+        assert last.peer.model()[0] == IMPORTED_COUNT
+
+
+async def test_an_import_is_averaged_while_a_plan_sends_whole_models(peers, model_file):
+    network = Network(lines_of("ab", 0.05), rounds=12, algorithm="dpsgd", plan={"auto": True})
+    first = network.owners[0]
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 4)
+        imported = await first.peer.job.running().import_model(model_file)
+        await end(network.owners)
+        expected = (IMPORTED_COUNT + imported.round * STEPS) / 2 + (12 - imported.round) * STEPS
+        assert first.peer.model()[0] == pytest.approx(expected)
+
+
+async def test_a_compressed_run_goes_on_from_a_model_that_all_have_imported_after_its_end(
+    peers, model_file
+):
+    network = Network(lines_of("ab", 0.05), rounds=4, **SLICED)
+    longer = Network(lines_of("ab", 0.05), rounds=10, **SLICED)
+    first = network.owners[0]
+    async with peers() as start:
+        await network.train(start)
+        for owner in network.owners:
+            await owner.peer.job.running().import_model(model_file)
+            owner.script.kill()
+            owner.has_ended = False
+        await first.peer.job.submit(longer.job)
+        await reach(first, 5)
+        await end(network.owners)
+        assert first.peer.model()[0] == pytest.approx(IMPORTED_COUNT + 6 * STEPS, abs=1)

@@ -136,6 +136,10 @@ class PlansTurns(Protocol):
     def catches_up(self) -> bool:
         """Whether the exchange itself brings this peer to its partners' model and round."""
 
+    @property
+    def follows_history(self) -> bool:
+        """Whether a sliced exchange's joint model will replace any other model of this peer."""
+
     def doubts(self, peer: str) -> bool:
         """Whether the round that this neighbour reports is implausible. This peer then jumps to
         that round only together with another neighbour's report."""
@@ -154,6 +158,7 @@ class NoPlan:
     is_turn_begun = False
     is_replaying = False
     catches_up = False
+    follows_history = False
 
     def doubts(self, peer: str) -> bool:
         return False

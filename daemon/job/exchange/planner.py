@@ -151,6 +151,15 @@ class Planner:
         return self.sliced.is_in_use or (self._sees_history and self._can_join)
 
     @property
+    def follows_history(self) -> bool:
+        """Whether a history's joint model will replace any other model of this peer. It may be a
+        neighbour's history, or one that this peer has left only for lack of partners."""
+        machine = self._driver.machine
+        if machine.head is not None and machine.head.is_open:
+            return True
+        return any(status.is_open for status in machine.neighbours.statuses.values())
+
+    @property
     def lead(self) -> int:
         """How many rounds neighbours may be apart. That is more than 1 if the graph changes from
         round to round, and if round numbers jump by a span."""

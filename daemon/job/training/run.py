@@ -81,6 +81,11 @@ NO_IMPORT = (
     " others unmasked, or be replaced at once. To begin with a trained model, let the job's code or"
     " its author's training script load it"
 )
+NO_IMPORT_IN_HISTORY = (
+    "this run compresses its exchanges, so all owners have one joint model, which would replace an"
+    " imported one at once. Import it when the run has ended, and then submit the job with more"
+    " training.rounds; or submit it with plan.auto = false and without plan.bits, and import again"
+)
 
 
 class Run:
@@ -368,6 +373,8 @@ class Run:
             if progress.state.lacks_model:
                 reason = f"this peer is {progress.state}; import a model once it trains"
                 raise LearnerFailed("job", reason)
+            if self.exchange.planner.follows_history and not progress.state.is_finished:
+                raise LearnerFailed("job", NO_IMPORT_IN_HISTORY)
             imported, _ = await self._learner.call(Import(str(file)), Imported)
             imported = replace(imported, path=path)
             local.contribution.on_imported()
