@@ -13,7 +13,7 @@ class RunOwner(TypedDict):
     name: Annotated[str, "its name at the run's end"]
     is_me: Annotated[bool, "whether it is this peer"]
     rounds: Annotated[int, "in how many rounds it took part; if it is gone, as seen from here"]
-    missing: Annotated[str, "why it took part in less than nine tenths of the run, or ''"]
+    missing: Annotated[str, "why it missed over a tenth of the run or trained on alone, or ''"]
     steps_share: Annotated[float | None, "the share of its time in steps, 0 to 1; if known"]
     metrics: Annotated[dict[str, float], "the final model's scores there, if it shows them"]
     records: Annotated[int, "the held-out records behind these; 0 if unknown"]
