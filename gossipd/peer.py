@@ -365,7 +365,8 @@ class Peer:
         self._final_steps = training.turns.steps_done
         # With an older daemon, `turns.is_joint` is None. Its final model counts as joint.
         if self.finished and training.turns.is_joint is not False:
-            self._take_final_model(training.trained, training.handover.reload_final)
+            known = [] if training.optimizers is None else training.optimizers.with_wrappers
+            self._take_final_model(training.trained, known, training.handover.reload_final)
         self._training = None
         forget(self)  # takes it off the list of peers that the process ends at its exit
         if training.optimizers is not None:
@@ -375,10 +376,13 @@ class Peer:
             if self._candidates is not None:
                 self._final_optimizers = list(map(weakref.ref, training.optimizers.with_wrappers))
 
-    def _take_final_model(self, trained: TrainedModel, reload: Callable[[], None] | None) -> None:
+    def _take_final_model(
+        self, trained: TrainedModel, optimizers: list[Any], reload: Callable[[], None] | None
+    ) -> None:
         """Note that the script has the joint model with which it should end."""
-        will_restore = self._in_trainer and bool(trained.modules)
-        self._final_model = FinalModel(trained, self._ranks, reload if will_restore else None)
+        if not (self._in_trainer and trained.modules):
+            reload = None
+        self._final_model = FinalModel(trained, optimizers, self._ranks, reload)
         self._has_stepped_after_end = False
         if laboratory_folder() is None:
             check_at_exit(self._final_model)
@@ -424,9 +428,10 @@ class Peer:
         if self._training is not None:
             self._turns.local.metrics.add(figures)
         elif self.finished and self._late_reports is not None:
-            is_changed = self._final_model is not None and not self.is_joint
-            if not is_changed:
+            if self._final_model is None or self.is_joint:
                 self._late_reports.send(figures)
+            elif not self._has_stepped_after_end:  # which the owner has been told
+                self._late_reports.refuse(figures)
 
     def wait(self) -> None:
         """Train no further, and return when the job is finished, with the network's final model.
@@ -452,12 +457,13 @@ class Peer:
             return None
         assert self._model_for_best is not None
         # Otherwise `optimizer.eval()` would move the best model towards the last one.
-        alive = [reference() for reference in self._final_optimizers]
-        copies = find_copies(optimizer for optimizer in alive if optimizer is not None)
+        referred = (reference() for reference in self._final_optimizers)
+        optimizers = [optimizer for optimizer in referred if optimizer is not None]
+        copies = find_copies(optimizers)
         self._candidates.load_best()
         for copy in copies:
             copy.make_equal()
-        self._take_final_model(self._model_for_best, self._candidates.load_best)
+        self._take_final_model(self._model_for_best, optimizers, self._candidates.load_best)
         self._late_reports = None  # later metrics do not describe the run's final model
         return self.best
 

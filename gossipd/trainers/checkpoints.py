@@ -27,8 +27,8 @@ RUN_KEY = "gossipd_run"  # the name under which a checkpoint has the key
 OTHER_RUN = (
     "this trainer has resumed a checkpoint of another run, at step {}, and would train with that"
     " run's learning rate and schedule. Keep each run's checkpoints in gossipd.run_folder()"
-    " (gossipd manual one-machine), or start without this checkpoint. To begin from its model, load"
-    " only the weights"
+    " (gossipd manual one-machine), which needs gossipd.config or a name in run=…, or start without"
+    " this checkpoint. To begin from its model, load only the weights"
 )
 
 
@@ -55,7 +55,11 @@ def attach_trainer(
     number = ranks.share(declared_config().experiments.get(str(target.socket_path), 0))
     run = RunIdentity(name, number)
     is_at_start = peer.is_in_job and not peer.steps_done
-    if resumed_at and is_at_start and not run.is_plain and resumed_key != run.key():
+    # All runs of a plain script have one key. A run that was interrupted in its first turn has no
+    # steps either, but then the checkpoint has at most those of a turn.
+    turn_steps = peer.steps / max(1, peer.rounds)
+    is_other = resumed_at > turn_steps if run.is_plain else resumed_key != run.key()
+    if resumed_at and is_at_start and is_other:
         peer.close()
         raise Refused(OTHER_RUN.format(resumed_at))
     return peer, run.key()

@@ -16,7 +16,7 @@ Rules kept here:
 - of several nests, the last is the *counted* one, and only its steps count. An exchange between two
   steps of one iteration would change weights that the second still needs. So the iteration is open
   until the *followers* have stepped too: the nests that first step after the counted one, and have
-  followed each of its steps since;
+  followed its last two steps. So one that GradScaler has skipped is soon a follower again;
 - an optimizer that the script makes later replaces the known optimizer of the same weights.
 """
 
@@ -88,8 +88,11 @@ class Optimizers:
         self._known = weakref.WeakSet(self.with_wrappers)
         # For each unknown optimizer: the steps that it has begun since the last counted step.
         self._streaks: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
-        # The ids of the followers' outermost optimizers. Before the first step, any may be one.
-        self._followers = {id(nest[0]) for nest in self._nests[:-1]}
+        # The other nests that have not stepped before the counted one's first step, by the ids of
+        # their outermost optimizers.
+        self._later = {id(nest[0]) for nest in self._nests[:-1]}
+        self._followed_last = self._later.copy()  # those that have followed the last counted step
+        self._followed_before = self._later.copy()  # the same for the step before that
         self._awaited: set[int] = set()  # the followers that have yet to step in this iteration
         self._has_counted = False  # whether the counted nest has taken a step
         self._has_streaks = False  # whether `_streaks` has entries; cheaper to read in each step
@@ -258,14 +261,16 @@ class Optimizers:
             self._streaks.clear()
             self._has_streaks = False
         self._has_counted = True
-        self._followers -= self._awaited  # these have not followed the previous step
-        self._awaited = self._followers.copy()
+        self._awaited = self._later & self._followed_last & self._followed_before
+        self._followed_before = self._followed_last
+        self._followed_last = set()
         self._callback(steps)
 
     def _after_other_step(self, optimizer: Any, *_: Any) -> None:
         """The hook after the step of a nest that is not counted."""
+        self._followed_last.add(id(optimizer))
         if not self._has_counted:
-            self._followers.discard(id(optimizer))
+            self._later.discard(id(optimizer))
         elif id(optimizer) in self._awaited:
             self._awaited.remove(id(optimizer))
             if not self._awaited and self._callback is not None:

@@ -25,6 +25,16 @@ class LateReports:
         self._target = target
         self._run = run
         self._sent: set[str] = set()
+        self._refused: set[str] = set()
+
+    def refuse(self, figures: Mapping[str, Any]) -> None:
+        """Say, once for each metric, that it is not stored because the model has changed."""
+        if names := [name for name in figures if name not in self._sent | self._refused]:
+            self._refused.update(names)
+            say(
+                f"the run's record lacks the final values of {', '.join(names)}: the weights were"
+                " changed after the run's end. Report before that change"
+            )
 
     def send(self, figures: Mapping[str, Any]) -> None:
         """Send the finite metrics in `figures` that were not sent before. Raises TypeError or

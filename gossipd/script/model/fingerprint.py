@@ -6,14 +6,14 @@ master weights changes nearly all values, so these suffice. An edit of single va
 Rules kept here:
 - taking a fingerprint does not wait for a device; only a comparison does;
 - each process reads its own shards, so one process may compare without the others;
-- a fingerprint keeps no tensor alive. A tensor that is gone counts as unchanged, and so does one
-  that was only moved to another device or rounded to another dtype.
+- a tensor counts as unchanged if it was only moved to another device or rounded to another dtype;
+- after `release`, a fingerprint keeps no tensor alive, and one that is gone counts as unchanged.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.model.tensors import local_shard
@@ -21,6 +21,9 @@ from gossipd.script.subclasses import plain
 
 if TYPE_CHECKING:
     from torch import Tensor
+    from torch.nn import Module
+
+    Lookup = Callable[[], Tensor | None]
 
 SAMPLE_VALUES = 256  # a tensor gives about this many values, or all that it has
 # Values count as equal within this fraction of their tensor's largest value. Moving weights away
@@ -36,11 +39,27 @@ class Fingerprint:
         for tensor in tensors:
             if tensor.is_floating_point() and (sample := sample_of(tensor)).numel():
                 groups.setdefault((sample.device, sample.dtype), []).append((tensor, sample))
-        self._samples: list[tuple[weakref.ref[Tensor], Tensor]] = []
+        self._samples: list[tuple[Lookup, Tensor]] = []
         for pairs in groups.values():
             copies = _copied([sample for _, sample in pairs])
-            references = [weakref.ref(tensor) for tensor, _ in pairs]
-            self._samples += zip(references, copies, strict=True)
+            lookups = [_holding(tensor) for tensor, _ in pairs]
+            self._samples += zip(lookups, copies, strict=True)
+
+    def release(self, modules: Iterable[Module]) -> None:
+        """Stop holding the tensors. Those of `modules` are looked up in their layers from now on:
+        torch cannot move or convert a sharded tensor that has a weak reference."""
+        places = {
+            id(tensor): (layer, name)
+            for module in modules
+            for layer in module.modules()
+            for name, tensor in layer.named_parameters(recurse=False)
+        }
+        held = [(lookup(), sample) for lookup, sample in self._samples]
+        self._samples = [
+            (_in_layer(*places[id(tensor)]) if places else weakref.ref(tensor), sample)
+            for tensor, sample in held
+            if tensor is not None and (not places or id(tensor) in places)
+        ]
 
     def matches(self) -> bool:
         """Check whether the tensors have their earlier values. Waits once for each device."""
@@ -49,8 +68,8 @@ class Fingerprint:
         import torch
 
         by_device: dict[Any, list[Tensor]] = {}
-        for reference, earlier in self._samples:
-            tensor = reference()
+        for lookup, earlier in self._samples:
+            tensor = lookup()
             if tensor is None or tensor.is_meta:
                 continue
             now = sample_of(tensor)
@@ -58,6 +77,22 @@ class Fingerprint:
                 return False
             by_device.setdefault(now.device, []).append(_differs(now, earlier))
         return not any(torch.stack(flags).any() for flags in by_device.values())
+
+
+def _holding(tensor: Tensor) -> Lookup:
+    return lambda: tensor
+
+
+def _in_layer(layer: Module, name: str) -> Lookup:
+    """Look up a parameter, except while FSDP2 has put a gathered copy in its place."""
+    reference = weakref.ref(layer)
+    is_sharded = hasattr(getattr(layer, name), "to_local")
+
+    def lookup() -> Tensor | None:
+        tensor: Tensor | None = getattr(reference(), "_parameters", {}).get(name)
+        return tensor if hasattr(tensor, "to_local") == is_sharded else None
+
+    return lookup
 
 
 def have_equal_values(tensors: Iterable[Tensor], others: Iterable[Tensor]) -> bool:

@@ -38,7 +38,7 @@ from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Message
 from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment
-from gossipd.script.turns.joint_model import ScoreCheck
+from gossipd.script.turns.joint_model import ScoreCheck, fingerprint_of
 
 if TYPE_CHECKING:
     import torch
@@ -267,12 +267,7 @@ class Handover:
         self.loaded = self._fingerprint()
 
     def _fingerprint(self) -> Fingerprint:
-        """Leave out what no optimizer trains: a script updates an attached average, or its buffers,
-        whenever it likes."""
-        weights = self._trained.exchanged_parameters()
-        optimized_ids = weights_in(self._all_optimizers)
-        optimized = [weight for weight in weights if id(weight) in optimized_ids]
-        return Fingerprint(optimized or weights)
+        return fingerprint_of(self._trained, self._all_optimizers)
 
     @property
     def _all_optimizers(self) -> list[Any]:

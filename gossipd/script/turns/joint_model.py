@@ -13,10 +13,11 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from gossipd.script.hooks.compiler import watching_classes
+from gossipd.script.hooks.optimizers import weights_in
 from gossipd.script.model.fingerprint import Fingerprint, have_equal_values
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.processes.ranks import Ranks
@@ -39,6 +40,15 @@ CHANGED_AFTER_END = (
 _checked_at_exit = Fingerprint()
 
 
+def fingerprint_of(trained: TrainedModel, optimizers: Iterable[Any]) -> Fingerprint:
+    """Leave out what no optimizer trains: a script updates an attached average, or its buffers,
+    whenever it likes."""
+    weights = trained.exchanged_parameters()
+    optimized_ids = weights_in(optimizers)
+    optimized = [weight for weight in weights if id(weight) in optimized_ids]
+    return Fingerprint(optimized or weights)
+
+
 class ScoreCheck:
     """Warns, once, if `evaluate` scores other weights than those that it was called for."""
 
@@ -48,7 +58,8 @@ class ScoreCheck:
 
     @contextlib.contextmanager
     def watching(self, expected: Fingerprint) -> Iterator[None]:
-        """Compare the weights at the model's first call in this block, and after the block."""
+        """Compare the weights at the model's first call in this block, or without a call, after the
+        block. A call may itself change weights, as that of an embedding with `max_norm` does."""
         if self._has_warned:
             yield
             return
@@ -64,7 +75,8 @@ class ScoreCheck:
 
         with watching_classes(models, on_call):
             yield
-        if is_swapped or not expected.matches():
+        was_called = any(id(model) in called for model in models)
+        if is_swapped or not (was_called or expected.matches()):
             self._warn(SWAPS)
         elif _calls_only_copy(list(called.values()), models):
             self._warn(CALLS_COPY)
@@ -97,20 +109,27 @@ class FinalModel:
     """The joint model that a script has after its run: the last one, or the best one."""
 
     def __init__(
-        self, trained: TrainedModel, ranks: Ranks, reload: Callable[[], None] | None = None
+        self,
+        trained: TrainedModel,
+        optimizers: Iterable[Any],
+        ranks: Ranks,
+        reload: Callable[[], None] | None = None,
     ) -> None:
         """The script has the model now. `reload` loads it again, and is kept until `restore`."""
-        self.fingerprint = Fingerprint(trained.exchanged())
-        self._restoring = None if reload is None else (reload, ranks)
+        self.fingerprint = fingerprint_of(trained, optimizers)
+        self.fingerprint.release(trained.modules)
+        self._restoring = None
+        if reload is not None:
+            self._restoring = (reload, ranks, Fingerprint(trained.exchanged()))
 
     def restore(self) -> bool:
-        """Load the model again if the weights have changed, and return whether they had. Only the
-        first call does that. All processes call this."""
+        """Load the model again if its weights or buffers have changed, and return whether they had.
+        Only the first call does that. All processes call this."""
         if self._restoring is None:
             return False
-        reload, ranks = self._restoring
+        reload, ranks, whole = self._restoring
         self._restoring = None
-        if ranks.all(self.fingerprint.matches()):
+        if ranks.all(whole.matches()):
             return False
         reload()
         return True

@@ -8,6 +8,7 @@ from torch import nn
 from torch.optim import SGD
 
 import gossipd
+from gossipd.script.metrics import late_reports
 from gossipd.script.model.fingerprint import Fingerprint
 from gossipd.script.optimization.slow_weights import find_copies
 from gossipd.script.turns.joint_model import check_at_exit, warn_if_changed
@@ -214,6 +215,8 @@ def test_a_fingerprint_notices_other_values_but_no_other_form():
     assert fingerprint.matches()
     model.weight.data.neg_()  # which keeps all norms
     assert not fingerprint.matches()
+    fingerprint.release([model])
+    assert not fingerprint.matches()
     del model
     assert fingerprint.matches()
 
@@ -222,3 +225,70 @@ def test_taking_a_fingerprint_reads_no_value():
     """A tensor on the device "meta" has none, so that would raise."""
     weights = [torch.empty(100, 100, device="meta").t(), torch.empty(3, device="meta")]
     assert Fingerprint(weights).matches()
+
+
+def test_weights_that_the_forward_pass_changes_are_not_taken_for_others(learner, training, capsys):
+    model = nn.Embedding(1, WIDTH, max_norm=1.0)
+    optimizer = SGD(model.parameters(), lr=1)
+
+    def evaluate():
+        return {"sum": model(torch.tensor([0])).sum().item()}
+
+    script = training(
+        lambda: loop(gossipd.attach(model, optimizer, evaluate=evaluate), model, optimizer)
+    )
+    learner.configure(rounds=2)
+    learner.round(1, torch.full([WIDTH], 9.0))
+    learner.ask(Evaluate())
+    learner.round(2, torch.zeros(WIDTH))
+    learner.finish()
+    script.ended()
+    assert "WARNING" not in capsys.readouterr().err
+
+
+@pytest.fixture
+def finished(learner, training):
+    """A peer after its run, and its model, which has buffers."""
+    model = nn.BatchNorm1d(2)
+    optimizer = SGD(model.parameters(), lr=1)
+
+    def train():
+        peer = gossipd.attach(model, optimizer)
+        while not peer.finished:
+            model(torch.eye(2)).sum().backward()
+            optimizer.step()
+        return peer
+
+    script = training(train)
+    learner.configure(rounds=1)
+    learner.round(1)
+    learner.finish()
+    return script.ended(), model
+
+
+def test_the_final_model_can_be_converted_by_swapping_its_tensors(finished):
+    """That is how torch converts the tensors of FSDP2."""
+    peer, model = finished
+    torch.__future__.set_swap_module_params_on_conversion(True)
+    try:
+        model.bfloat16()
+    finally:
+        torch.__future__.set_swap_module_params_on_conversion(False)
+    assert peer.is_joint
+
+
+def test_a_final_metric_is_dropped_only_for_other_weights_and_never_unsaid(
+    finished, monkeypatch, capsys
+):
+    peer, model = finished
+    stored = {}
+    monkeypatch.setattr(
+        late_reports, "call", lambda _, __, params: stored.update(params["metrics"])
+    )
+    model(torch.eye(2) * 9)  # moves the buffers
+    peer.report(first=1)
+    model.weight.data += 1
+    peer.report(second=2)
+    peer.report(second=2)
+    assert stored == {"first": 1}
+    assert capsys.readouterr().err.count("lacks the final values of second") == 1

@@ -86,3 +86,26 @@ def test_a_step_within_the_backward_pass_is_exchanged_after_that_pass(learner, t
     sent = two_rounds(learner, training(train))
     assert sent == ([[100] * 3, [48] * 3] if len(hooked) == 3 else [[102, 102, 100], [51, 51, 48]])
     assert steps == [False, True, False, True]
+
+
+def test_an_optimizer_that_skips_a_step_is_awaited_again(learner, training):
+    model, optimizers = three_weights()
+
+    def train():
+        peer = gossipd.attach(model, optimizers)
+        for iteration in itertools.count():
+            if peer.finished:
+                return peer
+            model.zero_grad()
+            sum(model).backward()
+            optimizers[2].step()
+            optimizers[1].step()
+            if iteration:  # as GradScaler does after an overflow
+                optimizers[0].step()
+
+    script = training(train)
+    learner.configure(local_steps=4, rounds=1)
+    _, sent = learner.round(1, theirs=torch.zeros(3))
+    learner.finish()
+    assert script.ended().is_joint
+    assert sent.tolist() == [99, 98, 98]
