@@ -422,6 +422,10 @@ async def year(study, seed):
     else:
         away = [site.name for site in author.progress.start.roster if site.state == "away"]
         await author.call("job.repeat", continues=goes_on, without=away)
+    if secure and study.has_roster:  # whoever has approved the first run is asked about site e
+        await trio.sleep(5)
+        for site in study.sites.values():
+            await site.call("job.approve", run=author.job.run)
     await study.check(await study.finished(), inherited=trained if goes_on else ())
 
 

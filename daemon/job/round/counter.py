@@ -58,7 +58,9 @@ class RoundCounter:
         # next one are not in the model.
         is_outdated = bool(history) and history[-1].round - history[-1].span > position.round
         self.repeats = 0 if exchange.is_all_or_nothing or is_outdated else repeats(history)
-        self._interrupted = 0  # those of the repeats in which a needed partner has dropped out
+        # Those of the repeats in which a needed partner has dropped out. The history does not say
+        # which, and a restart must not use up the last round.
+        self._interrupted = self.repeats if self._peers_needed > 1 else 0
 
     @property
     def used_rounds(self) -> int:
