@@ -15,7 +15,8 @@ Rules kept here:
 - a voter that cannot store a candidate still answers for it, and the others hold the file;
 - of equal scores, the earlier candidate wins;
 - the first voter that has all answers gives the verdict, and the others copy it. A verdict for
-  which more voters have waited prevails, so one that was given alone binds no group.
+  which more voters have waited prevails, so one that was given alone binds no group;
+- if training goes on after a verdict, the chosen model is a candidate again.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import msgspec
+from msgspec.structs import replace
 
 from daemon.job.monitors.evaluations import MAX_PLAIN, MAX_TIME_FRACTION, WITH_COMPARISONS
 from daemon.job.state import topics
@@ -39,6 +41,7 @@ MAX_EVERY = 1 << 30
 # Sketches of one model differ by less than this after rounding in float32, which is 1e-7 for each
 # operation. A round of fine-tuning can change a model by as little as 1e-5.
 MAX_SKETCH_DISTANCE = 2e-6
+NO_SKETCH = (0.0,) * 4  # of a file that the voter has yet to score
 
 Sha256 = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]  # it is also a file's name
 
@@ -67,7 +70,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     was_closed: bool = False
 
     def is_same_model(self, other: Entry) -> bool:
-        return math.dist(self.sketch, other.sketch) <= MAX_SKETCH_DISTANCE
+        is_near = math.dist(self.sketch, other.sketch) <= MAX_SKETCH_DISTANCE
+        return is_near or self.sha256 == other.sha256
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -116,6 +120,18 @@ class Ballot(msgspec.Struct, frozen=True):
         """Return the SHA-256 of each model that this voter can give."""
         files = {entry.sha256 for entry in self.entries if entry.is_held}
         return files if self.verdict is None else files | {self.verdict.sha256}
+
+    def reopened(self, voter: str) -> Ballot:
+        """Return `voter`'s ballot for further rounds, with the chosen model as a candidate."""
+        if (verdict := self.verdict) is None:
+            return replace(self, has_ended=False)
+        answer = self.entry_at(verdict.place)
+        # The voter came after the verdict, or an earlier release has dropped its answer.
+        if answer is None or voter not in verdict.owners:
+            answer = Entry(verdict.place, verdict.sha256, NO_SKETCH, None)
+        chosen = replace(answer, sha256=verdict.sha256, is_held=True, was_closed=True)
+        entries = (*(entry for entry in self.entries if entry.place != verdict.place), chosen)
+        return replace(self, entries=entries[-MAX_ENTRIES:], has_ended=False, verdict=None)
 
 
 BALLOT = topics.BALLOT.with_codec(json_codec(Ballot))

@@ -140,7 +140,7 @@ class JointChoice:
             return
         async with self._lock:
             self._has_concluded = False
-            self._own.change(has_ended=False, verdict=None)
+            self._own.reopen()
             completed = self._local.progress.position.round
             round_s = result.round_s or 0.0
             if (evaluation := result.evaluation) is None:
@@ -401,6 +401,8 @@ class JointChoice:
         # The score of a model that this peer could not store waits for a slower voter's file.
         awaited = {entry.place for entry in self._ballot.entries if not entry.was_closed}
         still_needed = held_elsewhere | set(filter(tally.may_come, awaited - tally.skipped))
+        if self._ballot.verdict is not None:  # its score counts again if the run is extended
+            still_needed.add(self._ballot.verdict.place)
         self._own.let_go(tally.skipped, still_needed=still_needed)
         held = [entry for entry in self._ballot.entries if entry.is_held]
         judge = self._tally(awaited=set() if len(held) > MAX_HELD else None)

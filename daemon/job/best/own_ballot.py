@@ -60,6 +60,11 @@ class OwnBallot:
         """Begin anew with another metric. '' withdraws the ballot."""
         self.value = self._new(by) if by else None
 
+    def reopen(self) -> None:
+        """Take back the end and the verdict, because this peer trains again."""
+        assert self.value is not None
+        self.value = self.value.reopened(self._local.overlay.my_id)
+
     def change(self, **fields: Any) -> None:
         assert self.value is not None
         self.value = replace(self.value, **fields)

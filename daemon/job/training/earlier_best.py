@@ -3,6 +3,8 @@
 Each version has its own folder and notices. If a new one continues the round count, as after a
 change of `training.min_peers`, it takes over the earlier version's best model and candidates, and
 this peer's ballot. Every voter does that for itself, so the scores of all of them return.
+
+A verdict stands unless the new version has rounds left. Then its model is a candidate again.
 """
 
 from __future__ import annotations
@@ -35,19 +37,23 @@ def take_over_best(local: LocalPeer, notices: Notices, start: Start) -> None:
         return
     earlier = start.folder.with_name(start.configured.continues)
     try:
-        has_ballot = _take_ballot(local, notices, earlier, start.folder)
+        has_ballot = _take_ballot(local, notices, earlier, start)
         if has_ballot or _has_same_metric(earlier, start):
             _take_model(local, earlier, start.folder)
     except OSError as error:
         local.report("checkpoint.failed", {"reason": f"the best model so far: {error}"})
 
 
-def _take_ballot(local: LocalPeer, notices: Notices, earlier: Path, folder: Path) -> bool:
-    """Returns whether the owners go on choosing together. A verdict has ended that choice."""
+def _take_ballot(local: LocalPeer, notices: Notices, earlier: Path, start: Start) -> bool:
+    """Returns whether the owners go on choosing together."""
+    folder = start.folder
     run, text = json.loads(local.store.get(LAST_BALLOT, '["", ""]'))
     ballot = BALLOT.value_of(text) if run == earlier.name and text else None
-    if ballot is None or ballot.verdict is not None:
+    if ballot is None:
         return False
+    # Do not wait for the first round: until then, the other voters would copy the old verdict.
+    if start.configured.round < start.posted.job.training.rounds:
+        ballot = ballot.reopened(local.overlay.my_id)
     if local.overlay.my_id not in notices.read(BALLOT, folder.name):  # not after a restart
         for path in (earlier / FOLDER).glob("[!.]*"):
             _link(path, folder / FOLDER)

@@ -14,7 +14,13 @@ from daemon.job.state.round_result import RoundResult
 from learner.job.reasons import WITHDRAWN
 from learner.job.settings import Job
 from learner.protocol.candidates import FOLDER
-from learner.protocol.messages import CandidateScored, Evaluated, KeepCandidate, ScriptTold
+from learner.protocol.messages import (
+    CandidateScored,
+    Evaluated,
+    KeepCandidate,
+    ScoreCandidate,
+    ScriptTold,
+)
 from tests.daemon.test_scripts import linked, script_job
 from tests.gossipd.conftest import Script
 
@@ -90,6 +96,10 @@ class Voter:
     # In place of the learner and the notices.
 
     async def call(self, command, reply):
+        if isinstance(command, ScoreCandidate):
+            number = float(command.key)
+            loss = abs(number - self.best_round)
+            return CandidateScored(command.sha256, (number,) * 4, loss, 50, (50,)), b""
         if not isinstance(command, KeepCandidate):
             return None, b""
         if not self.is_joint:
@@ -206,6 +216,29 @@ async def test_the_candidates_are_counted_while_the_best_model_stays(tmp_path):
     assert (best["round"], best["candidates"]) == (1, 3)
 
 
+async def test_the_chosen_model_is_a_candidate_again_if_training_goes_on(tmp_path):
+    voter = Voter(tmp_path)
+    for number in (1, 2, 3):
+        await voter.train(number)
+    voter.choice._own.change(has_ended=True)
+    await voter.choice._await_verdict()
+    assert (voter.published.verdict.place.round, voter.held) == (1, [])
+    await voter.train(4)
+    assert (voter.progress.results.best["round"], voter.held) == (1, [1])
+
+
+async def test_a_verdict_without_its_answer_is_scored_again(tmp_path):
+    """Release 0.8.0 has dropped all entries of a ballot at the verdict."""
+    voter = Voter(tmp_path)
+    await voter.train(1)
+    voter.choice._own.change(has_ended=True)
+    await voter.choice._await_verdict()
+    voter.choice._own.change(entries=())
+    await voter.train(2)
+    best = voter.progress.results.best
+    assert (best["round"], best["owners"], voter.held) == (1, ["me"], [1])
+
+
 async def test_a_replayed_exchange_does_not_make_candidates_rarer(tmp_path):
     voter = Voter(tmp_path)
     await voter.train(1)
@@ -243,3 +276,23 @@ async def test_a_withdrawal_takes_the_ballot_back(peers):
         await bob.job.withdraw(WITHDRAWN)
         assert bob.job.notices.read_own(BALLOT) is None
         await ann.until(lambda: ann.job.notices.read(BALLOT, ann.job.run).keys() == {ann.id})
+
+
+async def test_two_owners_keep_their_best_model_when_they_train_longer(peers):
+    def script_of(peer):
+        peer.config.script_socket.unlink(missing_ok=True)  # so that it waits for the next learner
+        model = {"w": torch.zeros(4)}  # it falls with each step, so the first round is the best
+        options = {"evaluate": lambda: {"loss": -model["w"][0].item(), "records": 50}}
+        return Script(peer.config.data_dir, model, best="loss", **options)
+
+    async with peers() as start:
+        ann, bob = await start("ann"), await start("bob")
+        await linked(ann, bob)
+        for rounds in (2, 4):
+            scripts = [script_of(ann), script_of(bob)]
+            await ann.job.spreader.submit(script_job(min_peers=2, rounds=rounds, evaluate_every=1))
+            for owner, script in zip((ann, bob), scripts, strict=True):
+                await owner.until(lambda p=owner.progress, last=rounds: p.position.round == last)
+                await owner.until_state("finished")
+                best = script.ended().peer.best
+                assert (best.round, len(best.owners)) == (1, 2)
