@@ -1,8 +1,9 @@
 """Reads and writes the files with a run's personal tensors. It needs only the standard library.
 
 They lie in FOLDER, within the run's folder: LAST has the newest values, and `candidate_file` those
-of a candidate for the best model. Each is safetensors, with VERSION under KEY in its metadata. The
-script writes them, and the daemon reads them only for its owner's export.
+of a candidate for the best model. EARLIER has the last values of another training, from whose model
+the run has started. Each is safetensors, with VERSION under KEY in its metadata. The script writes
+them, and the daemon reads them only for its owner's export.
 """
 
 from __future__ import annotations
@@ -17,10 +18,12 @@ from gossipd.system.files import whole_file
 
 FOLDER = "personal"
 LAST = "last.safetensors"
+EARLIER = "earlier.safetensors"
 CANDIDATE = "round-"  # begins the name of a candidate's file
 OUTSIDE = "#"  # begins the name of a tensor that is not in the model's state_dict
 KEY = "gossipd.personal"
 VERSION = "1"
+CONSTANTS = "gossipd.constants"  # in the metadata: a JSON list of names
 METADATA = "__metadata__"
 PREFIX_BYTES = 8
 # For each dtype that can be stored: its name in safetensors, and the bytes of a value.
@@ -46,11 +49,17 @@ class Values:
     dtype: str
     shape: tuple[int, ...]
     data: bytearray
+    is_constant: bool = False  # whether training is known not to have changed it
 
     def description(self, offset: int) -> dict[str, object]:
         """Return the entry for a safetensors header, if the values begin at `offset`."""
         offsets = [offset, offset + len(self.data)]
         return {"dtype": DTYPES[self.dtype][0], "shape": self.shape, "data_offsets": offsets}
+
+
+def are_stored(run: Path) -> bool:
+    """Whether a run's folder has personal tensors."""
+    return any((run / FOLDER).glob("*.safetensors"))
 
 
 def candidate_file(key: str) -> str:
@@ -72,7 +81,8 @@ def header_bytes(header: Mapping[str, object]) -> bytes:
 
 def write(path: Path, tensors: Mapping[str, Values]) -> None:
     """Replace a file atomically. Raises OSError."""
-    header: dict[str, object] = {METADATA: {KEY: VERSION}}
+    constants = [name for name, values in tensors.items() if values.is_constant]
+    header: dict[str, object] = {METADATA: {KEY: VERSION, CONSTANTS: json.dumps(constants)}}
     offset = 0
     for name, values in tensors.items():
         header[name] = values.description(offset)
@@ -91,11 +101,13 @@ def read(path: Path) -> dict[str, Values]:
     tensors = {}
     try:
         header = json.loads(bytes(content[PREFIX_BYTES:start]))
-        version = header.pop(METADATA)[KEY]
+        metadata = header.pop(METADATA)
+        version = metadata[KEY]
+        constants = set(json.loads(metadata.get(CONSTANTS, "[]")))
         for name, entry in header.items() if version == VERSION else ():
             begin, end = entry["data_offsets"]
             data = bytearray(content[start + begin : start + end])
-            values = Values(dtypes[entry["dtype"]], tuple(entry["shape"]), data)
+            values = Values(dtypes[entry["dtype"]], tuple(entry["shape"]), data, name in constants)
             if len(data) != DTYPES[values.dtype][1] * math.prod(values.shape):
                 raise ValueError(name)
             tensors[name] = values

@@ -4,6 +4,8 @@
 
 Rules kept here:
 - only the first attachment loads, because later the script's own values are newer;
+- from another training, it loads only what that has changed, and what fits. So a script may bring
+  a new head, or constants that it has computed from new data;
 - only a script that has trained writes, so untrained values never replace trained ones;
 - the first process alone uses the files, and gives the others what it has read;
 - a failure to write is said once, and never ends the training.
@@ -12,15 +14,17 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import math
 import time
 from collections.abc import Container
+from dataclasses import replace
 from pathlib import Path
 
 from gossipd.client import laboratory_folder
 from gossipd.script.model.names import short_list
 from gossipd.script.personal import files as personal_files
-from gossipd.script.personal.files import CANDIDATE, DTYPES, LAST, Values, candidate_file
+from gossipd.script.personal.files import CANDIDATE, DTYPES, EARLIER, LAST, Values, candidate_file
 from gossipd.script.personal.tensors import Copies, PersonalTensors, fits, has_nan, is_dense
 from gossipd.script.processes.ranks import Ranks, in_first_process
 from gossipd.script.protocol import Refused
@@ -31,6 +35,8 @@ from gossipd.system.files import remove
 # than the model.
 MAX_TIME_FRACTION = 0.02
 LOADED = "the personal tensors are those that this peer has stored with the run"
+TAKEN_OVER = "these personal tensors start from the earlier training's values: {}"
+NOT_TAKEN_OVER = "these personal tensors start as the script has made them: {}"
 UNSTORED = "gossipd cannot store the personal tensors {}: {}. Save them in your script"
 NONE_STORED = (
     "this peer has stored no personal tensors of this run, so these are as the script has made"
@@ -52,6 +58,7 @@ class PersonalStore:
         self._has_attached = False
         self._has_loaded = False
         self._has_trained = False
+        self._constants: dict[str, bytes] = {}  # the hashes of those that no training has changed
         self._next_at = -math.inf  # LAST is not written again before this time
         self._has_failed = False
 
@@ -69,10 +76,11 @@ class PersonalStore:
             return {}
         self._has_attached = True
         stored = in_first_process(self._ranks, self._read_all)
-        if (last := stored.pop("", None)) is not None:
-            self._tensors.write(last)
-            self._has_loaded = True
-            self._say(LOADED)
+        loaded = stored.pop("", {})
+        self._tensors.write(loaded)
+        self._has_loaded = bool(loaded)
+        if self._folder is not None and self._ranks.is_first:
+            self._note_constants(loaded)
         return stored
 
     def after_turn(self, *, is_last: bool) -> None:
@@ -105,7 +113,7 @@ class PersonalStore:
             self._write(self._folder / candidate_file(key), copies)
 
     def _read_all(self) -> dict[str, Copies]:
-        """Return the stored values by the candidates' keys, and the last ones under ''."""
+        """Return the stored values by the candidates' keys, and those to start from under ''."""
         named = self._tensors.named()
         if self._folder is None:
             cause = "the daemon is older, or its data directory is out of reach"
@@ -114,21 +122,65 @@ class PersonalStore:
         storable = self._storable()
         if special := [name for name in named if name not in storable]:
             self._say(UNSTORED.format(short_list(special), "they are sharded, or of a rare type"))
-        paths = {personal_files.key_of(path): path for path in self._folder.glob(f"{CANDIDATE}*")}
+        stored: dict[str, Copies] = {
+            personal_files.key_of(path): {**self._read(path)}
+            for path in self._folder.glob(f"{CANDIDATE}*")
+        }
         if (self._folder / LAST).is_file():
-            paths[""] = self._folder / LAST
-        try:
-            stored = {key: personal_files.read(path) for key, path in paths.items()}
-        except (OSError, ValueError) as error:
-            raise Refused(UNUSABLE.format(self._folder, error)) from None
-        for name, values in stored.get("", {}).items():
-            if name in storable and not fits(values, named[name]):
+            stored[""] = self._read_last(self._folder / LAST)
+        elif (self._folder / EARLIER).is_file():
+            stored[""] = self._read_earlier(self._folder / EARLIER)
+        return stored
+
+    def _read_last(self, path: Path) -> Copies:
+        named = self._tensors.named()
+        last = self._read(path)
+        for name, values in last.items():
+            if not fits(values, named[name]):
                 shapes = f"{list(values.shape)} there, and {list(named[name].shape)} here"
                 raise Refused(UNUSABLE.format(self._folder, f"{name} has the shape {shapes}"))
-        return {
-            key: {name: values for name, values in tensors.items() if name in storable}
-            for key, tensors in stored.items()
+        self._say(LOADED)
+        return {**last}
+
+    def _read_earlier(self, path: Path) -> Copies:
+        named = self._tensors.named()
+        taken: Copies = {
+            name: values
+            for name, values in self._read(path).items()
+            if not values.is_constant and fits(values, named[name])
         }
+        if taken:
+            self._say(TAKEN_OVER.format(short_list([*taken])))
+        if own := [name for name in named if name not in taken]:
+            self._say(NOT_TAKEN_OVER.format(short_list(own)))
+        return taken
+
+    def _read(self, path: Path) -> dict[str, Values]:
+        """Return a file's values for the tensors that this script has. Raises Refused."""
+        try:
+            tensors = personal_files.read(path)
+        except (OSError, ValueError) as error:
+            raise Refused(UNUSABLE.format(self._folder, error)) from None
+        storable = self._storable()
+        return {name: values for name, values in tensors.items() if name in storable}
+
+    def _note_constants(self, loaded: Copies) -> None:
+        """Count a tensor as a constant until it changes, unless it was loaded as a trained one."""
+        for name, copy in self._tensors.copy().items():
+            stored = loaded.get(name)
+            was_trained = isinstance(stored, Values) and not stored.is_constant
+            if isinstance(copy, Values) and not was_trained:
+                self._constants[name] = _hash_of(copy)
+
+    def _with_constants_marked(self, copies: Copies) -> Copies:
+        marked = dict(copies)
+        for name, first_hash in [*self._constants.items()]:
+            copy = copies.get(name)
+            if isinstance(copy, Values) and _hash_of(copy) == first_hash:
+                marked[name] = replace(copy, is_constant=True)
+            else:
+                del self._constants[name]
+        return marked
 
     def _storable(self) -> set[str]:
         return {
@@ -145,7 +197,7 @@ class PersonalStore:
         if diverged := [name for name in sorted(self._storable()) if has_nan(named[name])]:
             self._fail(f"{diverged[0]} has NaN")
         else:
-            self._write(self._folder / LAST, self._tensors.copy())
+            self._write(self._folder / LAST, self._with_constants_marked(self._tensors.copy()))
 
     def _write(self, path: Path, copies: Copies) -> None:
         tensors = {
@@ -167,3 +219,7 @@ class PersonalStore:
     def _say(self, text: str) -> None:
         if self._ranks.is_first:
             say(text)
+
+
+def _hash_of(values: Values) -> bytes:
+    return hashlib.sha256(values.data).digest()

@@ -100,3 +100,49 @@ def test_a_run_takes_them_over_with_the_model(stored_in, layout, continues_train
     later = stored_in.parent.with_name("2-b")
     take_over(later, ((str(stored_in.parent), "a", continues_training),), layout)
     assert len([*later.glob("personal/*")]) == files
+
+
+def started(run, **arrays):
+    """Attach a script whose personal arrays are these."""
+    model = {"w": np.zeros(1, np.float32), **arrays}
+    store = PersonalStore(PersonalTensors(Declarations(model, personal=[*arrays])), Ranks())
+    store.on_attached(str(run / "personal"))
+    return store
+
+
+def test_another_training_takes_only_what_was_trained_and_fits(stored_in, capsys):
+    first, later = stored_in.parent, stored_in.parent.with_name("2-b")
+    hidden, head = np.zeros(2), np.zeros(2)
+    store = started(first, hidden=hidden, head=head, weights=np.full(2, 0.5))
+    hidden += 1
+    head += 1
+    store.after_turn(is_last=True)
+    # A restart in which nothing changes must not turn trained values into constants.
+    started(first, hidden=np.zeros(2), head=np.zeros(2), weights=np.zeros(2)).after_turn(
+        is_last=True
+    )
+    take_over(later, ((str(first), "a", False),), "a")
+    hidden, head, weights = np.zeros(2), np.zeros(3), np.full(2, 0.9)
+    started(later, hidden=hidden, head=head, weights=weights)
+    assert (hidden[0], head[0], weights[0]) == (1, 0, 0.9)
+    assert "as the script has made them: head" in capsys.readouterr().err
+
+
+def test_they_pass_through_a_run_that_has_not_trained(stored_in):
+    trained(stored_in, 1.0)
+    second, third = map(stored_in.parent.with_name, ("2-b", "3-c"))
+    take_over(second, ((str(stored_in.parent), "a", False),), "a")
+    take_over(third, ((str(second), "a", False),), "a")
+    assert attached(third / "personal", 0.0)[0][0] == 1
+
+
+def test_a_folder_that_was_moved_away_is_not_taken_over_again(stored_in, tmp_path):
+    trained(stored_in, 1.0)
+    later = stored_in.parent.with_name("2-b")
+    earlier = ((str(stored_in.parent), "a", True),)
+    take_over(later, earlier, "a")
+    with pytest.raises(gossipd.Refused, match="move that folder away"):
+        started(later, scale=np.zeros(3))
+    (later / "personal").rename(tmp_path / "moved")
+    take_over(later, earlier, "a")
+    started(later, scale=np.zeros(3))
