@@ -30,6 +30,7 @@ from gossipd.launch import module_command
 from gossipd.printable import printable
 from gossipd.system import processes
 from gossipd.system.output import print_or_drop
+from gossipd.tasks.directions import why_unclear
 from gossipd.trial.folders import NO_LINKS, ComparisonFiles
 from learner.job.defaults import as_submitted
 from learner.job.settings import Job
@@ -59,6 +60,8 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
     if script is None or not job.trains_script:
         hint = "for a built-in model, write an experiment with `kinds`: gossipd manual laboratory"
         raise mistake("--compare", "needs a training script", hint)
+    if question := why_unclear(job.training.best_by, "training.best_by = "):
+        raise SchemaError([Problem("job", "training.best_by", "needs a sign", question)])
 
     # The laboratory runs the file itself, so it needs the interpreter and the file apart.
     program, *words = script.command

@@ -116,6 +116,15 @@ def test_flags_that_would_have_no_effect_are_refused(script_file, capsys, words,
     assert reason in capsys.readouterr().err
 
 
+def test_a_comparison_asks_for_the_direction_of_an_unknown_metric(
+    script_file, tmp_path, capsys, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "job.toml").write_text('model.name = "script"\ntraining.best_by = "regret"')
+    assert gossipd.main(["local", "--compare", "--job", "job.toml", str(script_file)]) == 2
+    assert 'training.best_by = "-regret" if a lower' in capsys.readouterr().err
+
+
 def test_the_table_has_spreads_and_hides_no_failed_seed():
     results = [
         Result("alone", 1, {"loss": 1.0, "accuracy": 0.5}, "accuracy", steps=[10, 20]),
