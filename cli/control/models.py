@@ -406,8 +406,14 @@ def deleted(answer: DeletedRuns) -> str:
     names = [run for run in answer["deleted"] if run not in rows]
     if numbers := sorted(set(rows.values())):
         names.insert(0, f"the checkpoints of run{'s' if numbers[1:] else ''} {_ranges(numbers)}")
-    text = f"deleted {', '.join(names)}: {size(answer['size_bytes'])} freed"
-    return f"{text}\nsettings and metrics stay: gossipctl job runs" if numbers else text
+    lines = [f"deleted {', '.join(names)}: {size(answer['size_bytes'])} freed"]
+    if (left := answer.get("personal_left")) is not None:
+        lines.append("their personal tensors are deleted too, but not from your backups")
+        if left:
+            lines.append(f"these runs still have personal tensors: {', '.join(left)}")
+    if numbers:
+        lines.append("settings and metrics stay: gossipctl job runs")
+    return "\n".join(lines)
 
 
 def _ranges(numbers: list[int]) -> str:

@@ -42,6 +42,10 @@ They do not know what has changed since:
 
 Now install the version that you had then{3}, and start it.
 The data of this version are kept in {1}"""
+HAS_PERSONAL = (
+    "It also contains your script's personal tensors. They may describe single records: guard the"
+    " file like your data."
+)
 REVOKE_AGAIN = (
     "a later one is lost unless a live member knows of it, and the revoked site is a member again."
     " Check gossipctl members, and revoke again before you approve: gossipctl revoke NAME"
@@ -103,13 +107,16 @@ def _reporting(run: Callable[[argparse.Namespace, Path], str]) -> Any:
 
 
 def _back_up(arguments: argparse.Namespace, data_dir: Path) -> str:
-    from daemon.storage.backup import back_up
+    from daemon.storage.backup import back_up, has_personal_tensors
 
     with elapsed("copying"):
         size_bytes = back_up(data_dir, arguments.file)
-    return (
+    lines = [
         f"{arguments.file}: {size(size_bytes)}. It contains this peer's private key: keep it safe."
-    )
+    ]
+    if has_personal_tensors(data_dir):
+        lines.append(HAS_PERSONAL)
+    return "\n".join(lines)
 
 
 def _restore(arguments: argparse.Namespace, data_dir: Path) -> str:

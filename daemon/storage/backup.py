@@ -6,7 +6,9 @@ Rules kept here:
 - a copy has this peer's private key, so the file is made readable only for its owner;
 - a copy has none of the owner's records, and no hash from which a record can be guessed, except for
   the fingerprints of whole tables that releases up to 0.5.0 have stored
-  (docs/operation/upgrading.md);
+  (docs/operation/upgrading.md), and for a script's personal tensors;
+- a copy has the personal tensors, because no other peer can give them back. They may describe
+  single records, so the command says when it has copied any (`has_personal_tensors`);
 - a copy is unpacked into an empty directory only, and no file of it lands elsewhere. This is
   checked here, because Python has `extractall(filter=)` only from 3.11.4 on;
 - nothing is unpacked before the sizes and names of all files are checked;
@@ -33,9 +35,11 @@ from pathlib import Path, PurePosixPath
 
 from daemon.storage import audit, record_hashes
 from daemon.storage.database import DATABASE
+from daemon.storage.kept import ADDED_JOBS, CHECKPOINTS
 from daemon.storage.permissions import close_to_others
 from daemon.storage.stale_state import FILES, SECRET_FILES, TABLES, distrust
 from gossipd.inputs.limits import amount, beyond_expansion
+from gossipd.script.personal import files as personal_files
 from gossipd.system import names
 from gossipd.system.files import replace, whole_file
 from gossipd.system.private import is_private, make_private_folder, open_private
@@ -100,6 +104,13 @@ def back_up(data_dir: Path, file: Path) -> int:
     if not is_private(file):  # for example on most USB sticks
         log.warning("%s has this peer's key, and its disk lets other users read it", file)
     return file.stat().st_size
+
+
+def has_personal_tensors(data_dir: Path) -> bool:
+    """Whether a copy of this directory has personal tensors, of any job."""
+    jobs = (data_dir, *data_dir.glob(f"{ADDED_JOBS}/*"))
+    runs = (run for job in jobs for run in job.glob(f"{CHECKPOINTS}/*"))
+    return any(map(personal_files.are_stored, runs))
 
 
 def _matches(name: str, patterns: tuple[str, ...]) -> bool:

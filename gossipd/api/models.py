@@ -110,3 +110,6 @@ class DeletedRuns(TypedDict):
     deleted: Annotated[list[str], "their names"]
     size_bytes: Annotated[int, "the space that is free now, with that of pretrained models"]
     rows: NotRequired[Annotated[dict[str, int], "of scripts' runs: their `row` in job.runs"]]
+    personal_left: NotRequired[
+        Annotated[list[str], "if they had personal tensors: the runs that still have some"]
+    ]

@@ -223,6 +223,19 @@ async def test_a_deletion_names_a_damaged_database_that_stays(peers, job):
         assert damaged.exists()
 
 
+async def test_a_deletion_names_the_personal_tensors_that_stay(peers, job):
+    async with peers() as start:
+        north = await start("North", job=job)
+        assert "personal" not in str((await north.call("job.copies"))["stays"])
+        checkpoints = north.config.data_dir / "checkpoints"
+        head = checkpoints / "1-0123456789abcdef" / "personal" / "last.safetensors"
+        head.parent.mkdir(parents=True)
+        head.touch()
+        answer = await north.call("job.withdraw", delete=True)
+        assert answer["stays"][-1].endswith(f"yourself: {checkpoints / '*' / 'personal'}")
+        assert head.exists()
+
+
 async def test_the_status_lists_a_member_outside_the_roster(peers, job):
     async with peers(certified=True) as start:
         (north,) = await founded(start, job)

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.posix
 JOB = """
 algorithm = "dpsgd"
 model.name = "script"
-training = {{rounds = 6, local_steps = 1, evaluate_every = 1, guard = false, min_peers = 1{}}}
+training = {{rounds = {}, local_steps = {}, evaluate_every = 1, guard = false, min_peers = 1{}}}
 """
 # Each step adds 1 to the shared bias, and 10 to the personal one. Round 2 is the best.
 SCRIPT = """
@@ -27,9 +27,9 @@ while not peer.finished:
     shared += 1
     own += 10
     peer.step()
-print(shared.item(), own.item())
+print(shared.item(), own[0].item())
 peer.load_best()
-print(shared.item(), own.item())
+print(shared.item(), own[0].item())
 """
 
 
@@ -39,8 +39,8 @@ def run(tmp_path_factory, monkeypatch):
     monkeypatch.chdir(folder)
     (folder / "train.py").write_text(SCRIPT)
 
-    def start(*, stop=0, width=1, more=""):
-        (folder / "job.toml").write_text(JOB.format(more))
+    def start(*, stop=0, width=1, rounds=6, steps=1, more=""):
+        (folder / "job.toml").write_text(JOB.format(rounds, steps, more))
         monkeypatch.setenv("STOP", str(stop))
         monkeypatch.setenv("WIDTH", str(width))
         command = [*module_command("cli.gossipd"), "run", "--data-dir=ann", "--job=job.toml"]
@@ -78,3 +78,23 @@ def test_they_return_after_a_restart_a_changed_job_and_the_end_and_are_exported_
     changed = run(width=3, more=", patience = 50")
     assert changed.returncode != 0
     assert "1.weight has the shape [1, 1] there, and [3, 1] here" in changed.stderr
+
+
+def test_the_best_model_of_an_ended_run_stays_in_new_versions_with_and_without_rounds(run):
+    assert run().returncode == 0
+    unextended = run(more=", patience = 50")
+    assert unextended.stdout.split() == ["6.0", "60.0", "2.0", "20.0"], unextended.stderr
+    longer = run(rounds=8)
+    assert longer.stdout.split() == ["8.0", "80.0", "2.0", "20.0"], longer.stderr
+    best = exported("--personal", "--best")
+    assert (best["0.bias"], best["1.bias"]) == (2, 20)
+
+
+def test_a_new_training_may_have_another_head(run):
+    assert run(rounds=2).returncode == 0
+    done = run(rounds=2, steps=2, width=3)
+    assert done.stdout.split()[:2] == ["6.0", "40.0"], done.stderr
+
+    deleted = gossipctl("model", "delete", "--old")
+    assert "their personal tensors are deleted too" in deleted.stdout, deleted.stderr
+    assert "these runs still have personal tensors: " in deleted.stdout

@@ -3,6 +3,8 @@
 Rules kept here:
 - everything from which the values of records can be recovered counts as a copy: files that were
   uploaded on the page, the cached features of a base, and hashes of records;
+- a script's personal tensors stay with the models, which are of no use without them. They may
+  describe single records, so the owner is told where they are;
 - only files that gossipd has named itself are deleted, so the owner's own files never are;
 - a copy stays while another job in which this peer takes part uses it, or the owner has chosen it
   for a job that is not submitted or not joined;
@@ -27,11 +29,12 @@ from daemon.job.processes.reach import features_folder
 from daemon.node import Node
 from daemon.storage import record_hashes
 from daemon.storage.database import DATABASE
-from daemon.storage.kept import kept_copies
+from daemon.storage.kept import CHECKPOINTS, kept_copies
 from daemon.storage.rescue import damaged_files
 from daemon.storage.store import StoreFailed
 from gossipd.fingerprints import fingerprint
 from gossipd.messages import Message
+from gossipd.script.personal import files as personal_files
 from gossipd.system.files import remove, remove_tree
 from learner.job.bases.feature_folders import FEATURES, FEATURES_NAME
 from learner.job.data_sources import path_of
@@ -102,6 +105,11 @@ def find_copies(node: Node, job: LocalJob) -> Copies:
             "Here: a damaged database, which may have digests from which a record can be guessed."
             f" Delete it yourself: {', '.join(map(str, damaged))}"
         )
+    if personal := _personal_folders(node, job):
+        stays.append(
+            "Here, and in your backups: your script's personal tensors, which may describe single"
+            f" records. If you do not need them, delete them yourself: {', '.join(personal)}"
+        )
     hashes = record_hashes.files_by_job(node.config.data_dir)
     # The hashes of the other jobs stay, although their records may be about the same people.
     jobs_with_hashes = []
@@ -120,6 +128,18 @@ def find_copies(node: Node, job: LocalJob) -> Copies:
     return Copies(
         folders=deletable, hashes=[path for paths in hashes.values() for path in paths], stays=stays
     )
+
+
+def _personal_folders(node: Node, job: LocalJob) -> list[str]:
+    """Return patterns for the folders with a job's personal tensors, also in kept copies."""
+    data_dir = node.config.data_dir
+    checkpoints = job.config.data_dir.relative_to(data_dir) / CHECKPOINTS
+    roots = (data_dir, *(kept.folder for kept in kept_copies(data_dir)))
+    return [
+        str(root / checkpoints / "*" / personal_files.FOLDER)
+        for root in roots
+        if any(map(personal_files.are_stored, (root / checkpoints).glob("*")))
+    ]
 
 
 def _name_of(job: LocalJob) -> str:

@@ -32,6 +32,7 @@ from daemon.unused_bases import remove_unused_bases
 from gossipd.api.models import DeletedRuns, ListedRun, RunList
 from gossipd.api.runs import DescribedRun, DescribedRuns
 from gossipd.api.scripts import ReportedMetrics
+from gossipd.script.personal import files as personal_files
 
 
 def _has_results(reply: DescribedRuns) -> bool:
@@ -122,13 +123,15 @@ async def delete(
     old: Annotated[bool, "also all runs but the current one and those of its experiment"] = False,
 ) -> DeletedRuns:
     """Permanently delete the checkpoints of runs; if one of them is refused, delete none.
-    A pretrained model that nothing else needs is deleted with them. Metrics stay."""
+    Their personal tensors, and a pretrained model that nothing else needs, are deleted with them.
+    Metrics stay."""
     chosen = {run: await StoredRuns(job).named(run) for run in runs}
     if old:
         chosen |= {saved.run: saved for saved in await _old_runs(job)}
     if job.run in chosen:
         message = f"{job.run} is the current run; submit another job first"
         raise RpcError(Code.RUN_IN_FORCE, message)
+    had_personal = any(personal_files.are_stored(saved.folder) for saved in chosen.values())
     try:
         size = await job.local.store.in_thread(_delete, list(chosen.values()))
     except OSError as error:
@@ -139,6 +142,11 @@ async def delete(
     answer: DeletedRuns = {"deleted": list(chosen), "size_bytes": size}
     if rows := {run: names[run][0] for run in chosen if run in names}:
         answer["rows"] = rows
+    if had_personal:  # a run that has continued one of them has taken them over
+        left = await StoredRuns(job).all()
+        answer["personal_left"] = [
+            saved.run for saved in left if personal_files.are_stored(saved.folder)
+        ]
     return answer
 
 

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from cli.gossipd import main
 from daemon.storage.backup import BackupFailed, back_up, restore
 from daemon.storage.stale_state import EPSILON_UNKNOWN
 from daemon.storage.store import Store
@@ -47,6 +48,21 @@ def test_a_copy_has_whole_bases_and_no_unfinished_ones(data_dir, tmp_path):
     restore(tmp_path / "copy.tar", tmp_path / "new")
     assert [path.name for path in (tmp_path / "new" / "bases").iterdir()] == ["ab"]
     assert (tmp_path / "new" / "bases" / "ab" / "config.json").read_text() == "{}"
+
+
+@pytest.mark.parametrize("job", ["", "jobs/0123"])
+def test_a_copy_has_personal_tensors_and_says_so(data_dir, tmp_path, capsys, job):
+    def output_of_backup(name):
+        assert main(["backup", str(tmp_path / name), "--data-dir", str(data_dir)]) == 0
+        return capsys.readouterr().out
+
+    assert "personal" not in output_of_backup("before.tar").partition("It contains")[2]
+    head = (data_dir / job / CHECKPOINT).with_name("personal") / "last.safetensors"
+    head.parent.mkdir(parents=True)
+    head.write_bytes(b"head")
+    assert "contains your script's personal tensors" in output_of_backup("copy.tar")
+    restore(tmp_path / "copy.tar", tmp_path / "new")
+    assert (tmp_path / "new" / head.relative_to(data_dir)).read_bytes() == b"head"
 
 
 def test_a_copy_has_all_that_makes_the_peer(data_dir, tmp_path):
