@@ -26,7 +26,7 @@ Rules kept here:
 - gradients are in a sum only if every member with an update has them. Otherwise they would be
   hidden among fewer members than the updates are;
 - invalid data from another member causes at worst SumFailed;
-- no vector is copied: the work is done in pieces.
+- no vector is copied, except precise buffers: the work is done in pieces.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ import hashlib
 import math
 from collections.abc import Sequence
 from fractions import Fraction
+from typing import Any
 
 import msgpack
 import numpy as np
@@ -46,7 +47,7 @@ from learner.job.secure_sums import MAX_MEMBERS
 from learner.protocol import sums
 from learner.protocol.masks import BLOCK_BYTES, mask_streams
 from learner.protocol.sums import CHECK_BYTES, Term
-from learner.sums.words import GRADIENTS, PARAMETERS, PIECE, REMAINDER_BITS, Words
+from learner.sums.words import BUFFERS, GRADIENTS, PARAMETERS, PIECE, REMAINDER_BITS, Words
 
 # A message or a joint model, [m]: the parameters, the buffers and scalars, and the gradients.
 Values = NDArray[np.float32]
@@ -82,7 +83,7 @@ class Update:
         self._words = words
         exponents = [sums.MIN_EXPONENT] * len(words.scales)
         for run in words.runs:
-            if not run.is_remainder:
+            if not run.depth:
                 exponent = self._exponent(run.values)
                 for scale in (run.kind, run.scale):
                     exponents[scale] = max(exponents[scale], exponent)
@@ -118,14 +119,16 @@ class Update:
             out = np.empty((members, layout.slice_bytes(members)), np.uint8)
         # Scratch memory for one piece: its values, the input of the cipher, and the mask.
         scaled = np.empty(PIECE, np.float32)
+        precise = np.empty(PIECE, np.float64)
         zeros = memoryview(bytes(4 * PIECE))
         mask = np.empty(4 * PIECE + BLOCK_BYTES, np.uint8)
         for number, share in enumerate(out):
             for stretch in layout.stretches(number, members):
                 words = share[stretch.place].view(stretch.word)
-                values = self._difference(stretch.values, scaled)
+                scratch = precise if layout.is_precise(stretch) else scaled
+                values = self._difference(stretch.values, scratch)
                 values *= factors[stretch.scale]
-                if stretch.is_remainder:
+                for _ in range(stretch.depth):
                     values -= np.rint(values)
                     values *= 2.0**REMAINDER_BITS
                 words[: len(values)] = np.rint(values, out=values)
@@ -157,7 +160,7 @@ class Update:
             return
         factors = self._factors(group)
         for run in self._words.for_group(group).runs:
-            if run.kind != GRADIENTS or run.has_remainders or run.is_remainder:
+            if run.kind != GRADIENTS or run.has_remainders or run.depth:
                 continue
             factor = factors[run.scale]
             for at in range(run.values.start, run.values.stop, PIECE):
@@ -166,7 +169,7 @@ class Update:
                 # Subtract the gradient as `mask` has rounded it.
                 mixed[piece] += own_gradients - np.rint(own_gradients * factor) / factor
 
-    def _factors(self, group: Sequence[Term]) -> list[np.float32]:
+    def _factors(self, group: Sequence[Term]) -> list[float]:
         """Return, for each unit, the factor by which this member multiplies its update before
         rounding. It is the member's fraction of the total weight, divided by the unit. So the plain
         sum of all members' words is the weighted mean, in units.
@@ -174,11 +177,11 @@ class Update:
         weight = Fraction(group[self.place_in(group)].weight)
         weight_fraction = float(weight / sum(Fraction(term.weight) for term in group))
         words = self._words.for_group(group)
-        factors = [np.float32(weight_fraction / unit) for unit in words.units(group)]
+        factors = [weight_fraction / unit for unit in words.units(group)]
         if words.has_gradient_section and not _sums_gradients(group):
             for scale, stretch in enumerate(words.scales):
                 if stretch.kind == GRADIENTS:
-                    factors[scale] = np.float32(0)
+                    factors[scale] = 0.0
         return factors
 
     def sketch(self) -> tuple[float, ...]:
@@ -206,10 +209,10 @@ class Update:
                 return number
         raise SumFailed("the group does not have this peer's key and exponents")
 
-    def _difference(self, values: slice, scratch: Values) -> Values:
+    def _difference(self, values: slice, scratch: NDArray[Any]) -> NDArray[Any]:
         """Compute the update at the indices `values`, and return it as a view of `scratch`."""
         out = scratch[: values.stop - values.start]
-        return np.subtract(self._message[values], self._joint[values], out=out)
+        return np.subtract(self._message[values], self._joint[values], out=out, dtype=out.dtype)
 
     def _exponent(self, part: slice) -> int:
         """Return an exponent e such that all values in this part of the update are below 2**e."""
@@ -321,18 +324,29 @@ def add_mean(
     SumFailed, before it changes anything."""
     words = words.for_group(group)
     check_slices(slices, words)
-    units = [np.float32(unit) for unit in words.units(group)]
+    units = words.units(group)
     scratch = np.empty(PIECE, np.float32)
+    buffers = words.sections[BUFFERS]
+    precise = joint[buffers.values].astype(np.float64) if words.is_precise(buffers) else None
     for number, data in enumerate(slices):
         for stretch in words.stretches(number, len(slices)):
-            mean = scratch[: stretch.values.stop - stretch.values.start]
-            mean[:] = data[stretch.place].view(stretch.word)[: len(mean)]
+            count = stretch.values.stop - stretch.values.start
+            summed = data[stretch.place].view(stretch.word)[:count]
+            fraction = 2.0 ** (-REMAINDER_BITS * stretch.depth)  # of the unit
+            if precise is not None and words.is_precise(stretch):
+                start = stretch.values.start - buffers.values.start
+                precise[start : start + count] += summed * (units[BUFFERS] * fraction)
+                continue
+            mean = scratch[:count]
+            mean[:] = summed
             mean *= units[stretch.scale]
-            if stretch.is_remainder:  # these come after the words of their values
-                mean *= 2.0**-REMAINDER_BITS
+            if stretch.depth:  # remainders come after the words of their values
+                mean *= fraction
                 out[stretch.values] += mean
             else:
                 np.add(joint[stretch.values], mean, out=out[stretch.values])
+    if precise is not None:
+        out[buffers.values] = precise
 
 
 def next_joint(

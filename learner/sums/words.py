@@ -15,7 +15,9 @@ section would round a tensor away whose values are far smaller than another's. S
 - a large tensor has its own exponent, and another one for its gradient;
 - a small tensor and a buffer have only their section's exponent, because their own would tell too
   much about their few values. Instead, each of their values has a second word, the *remainder*,
-  which keeps REMAINDER_BITS more bits. That also suits statistics of features with unequal scales.
+  which keeps REMAINDER_BITS more bits;
+- buffers may be statistics of features with very unequal scales, and of their squares. So if they
+  are few, they are *precise*: each has several remainders, and is computed in float64.
 
 A layout without `tensors` is *coarse*: it has only the sections' units. Averages use it, and so do
 groups with a member of release 0.8.0.
@@ -47,6 +49,9 @@ HEADROOM = Fraction(1, 1024)
 MAX_SMALL_VALUES = 1024  # a guess that covers biases and norms, which are few of a model's values
 # A member's remainder is at most half a unit, so the sum of 16 members' needs 3 more bits.
 REMAINDER_BITS = 26
+MAX_PRECISE_BUFFERS = 1 << 16  # values, whose words then take 1 MiB
+# With these, a buffer's change has all bits of a float32 down to 2**-85 of the largest change.
+PRECISE_REMAINDERS = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +66,7 @@ class Stretch:
     # values, the remaining words are zeros.
     values: slice
     has_remainders: bool = False  # whether later words have their remainders
-    is_remainder: bool = False
+    depth: int = 0  # 1 for the remainders of values, 2 for the remainders of those, and so on
 
 
 @dataclass(frozen=True)
@@ -131,10 +136,16 @@ class Words:
                 next_scale = max([next_scale, *(run.scale + 1 for run in runs)])
         end = self.sections[-1].place.stop
         for run in [run for run in runs if run.has_remainders]:
-            place = slice(end, end + WIDE.itemsize * (run.values.stop - run.values.start))
-            runs.append(Stretch(run.kind, run.scale, WIDE, place, run.values, is_remainder=True))
-            end = place.stop
+            for depth in range(PRECISE_REMAINDERS if self.is_precise(run) else 1):
+                place = slice(end, end + WIDE.itemsize * (run.values.stop - run.values.start))
+                runs.append(Stretch(run.kind, run.scale, WIDE, place, run.values, depth=depth + 1))
+                end = place.stop
         return runs
+
+    def is_precise(self, stretch: Stretch) -> bool:
+        """Whether the stretch has precise buffers, or their remainders."""
+        is_fine = self.tensors is not None
+        return is_fine and stretch.kind == BUFFERS and self.exact <= MAX_PRECISE_BUFFERS
 
     @cached_property
     def scales(self) -> list[Stretch]:

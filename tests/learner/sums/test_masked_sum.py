@@ -174,6 +174,18 @@ def test_each_tensor_keeps_its_precision_beside_far_larger_ones(bits, members):
     assert (abs(coarse - messages.mean(0)) / scales).max() > 0.3
 
 
+@pytest.mark.parametrize("members", [3, 16])
+@pytest.mark.parametrize("deviations", [(1e-3, 1e6), (1e-6, 1.0), (1e-5, 1e6)], ids=str)
+def test_the_squares_of_unequal_features_replace_buffers_of_ones(members, deviations):
+    draws = np.random.default_rng(5).uniform(1, 2, size=(members, 2))
+    constant = np.full((members, 1), 0.1)
+    messages = np.hstack([constant, constant, draws * np.square(deviations)]).astype(np.float32)
+    joint = np.array([0.1, 0.1, 1, 1], np.float32)
+    mean = next_joint(messages, joint, Words(4, exact=3, tensors=(1,)))
+    np.testing.assert_allclose(mean[2:], messages.mean(0)[2:], rtol=1e-3)
+    assert mean[1] == joint[1]
+
+
 def test_no_exponent_is_that_of_a_small_tensor():
     words = Words(LARGE + 3, exact=1, tensors=(1, LARGE, 1))
     message = np.ones(words.values, np.float32)
