@@ -165,10 +165,13 @@ def _with_script_defaults(table: dict[str, Any]) -> tuple[dict[str, Any], tuple[
 
 def _waiting_for_a_partner(table: dict[str, Any]) -> dict[str, Any]:
     """Let a script's job wait for a second peer unless it names `training.min_peers`, because the
-    first peer alone would finish before others join. Secure aggregation has a default of its own.
+    first peer alone would finish before others join. Secure aggregation has a default of its own,
+    and a job that only computes totals waits for its sites.
     """
     training = table.get("training", {})
-    if is_secure(table) or not isinstance(training, dict):
+    statistics = table.get("statistics")
+    is_only_totals = isinstance(statistics, dict) and statistics.get("only")
+    if is_secure(table) or is_only_totals or not isinstance(training, dict):
         return table
     return {**table, "training": {"min_peers": 2, **training}}
 

@@ -30,6 +30,7 @@ BY_TYPE = {
     means.DtypeCounts: st.lists(st.tuples(TEXT, st.integers(0, 2**40)), max_size=3).map(tuple),
     tuple[str, ...]: st.lists(TEXT, max_size=4).map(tuple),
     tuple[int, ...]: st.lists(st.integers(0, 2**31), max_size=4).map(tuple),
+    tuple[int, ...] | None: st.none() | st.lists(st.integers(-64, 64), max_size=4).map(tuple),
     tuple[float, ...] | None: st.none() | st.lists(FLOAT, max_size=4).map(tuple),
     tuple[float, ...]: st.lists(FLOAT, max_size=4).map(tuple),
     tuple[tuple[str, str, bool], ...]: st.lists(
