@@ -12,6 +12,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import functools
 import weakref
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
@@ -45,15 +46,20 @@ class Fingerprint:
             lookups = [_holding(tensor) for tensor, _ in pairs]
             self._samples += zip(lookups, copies, strict=True)
 
+    def follow_layers(self, modules: Iterable[Module], *, accepted: Iterable[Tensor]) -> None:
+        """From now on, compare what the layers of `modules` have in each tensor's place, as
+        `torch.func.functional_call` puts others there. The `accepted` tensors may stand there."""
+        places = _places(modules)
+        addresses = functools.cache(lambda: {_address(tensor) for tensor in accepted})
+        for index, (lookup, sample) in enumerate(self._samples):
+            if (tensor := lookup()) is not None and id(tensor) in places:
+                in_layer = _in_layer(*places[id(tensor)])
+                self._samples[index] = (_substitute_or(tensor, in_layer, addresses), sample)
+
     def release(self, modules: Iterable[Module]) -> None:
         """Stop holding the tensors. Those of `modules` are looked up in their layers from now on:
         torch cannot move or convert a sharded tensor that has a weak reference."""
-        places = {
-            id(tensor): (layer, name)
-            for module in modules
-            for layer in module.modules()
-            for name, tensor in layer.named_parameters(recurse=False)
-        }
+        places = _places(modules)
         held = [(lookup(), sample) for lookup, sample in self._samples]
         self._samples = [
             (_in_layer(*places[id(tensor)]) if places else weakref.ref(tensor), sample)
@@ -83,21 +89,56 @@ def _holding(tensor: Tensor) -> Lookup:
     return lambda: tensor
 
 
+def _places(modules: Iterable[Module]) -> dict[int, tuple[Module, str]]:
+    """Return each parameter's layer and its name there, by the parameter's id."""
+    return {
+        id(tensor): (layer, name)
+        for module in modules
+        for layer in module.modules()
+        for name, tensor in layer.named_parameters(recurse=False)
+    }
+
+
+def _substitute_or(own: Tensor, in_layer: Lookup, accepted: Callable[[], set[int]]) -> Lookup:
+    """Look up the tensor that stands in for `own`, unless its address is `accepted`."""
+
+    def lookup() -> Tensor:
+        tensor = in_layer()
+        if tensor is None or tensor is own:
+            return own
+        try:
+            return own if _address(tensor) in accepted() else tensor
+        except RuntimeError:  # a tensor within `vmap` or `grad` has no memory to read
+            return own
+
+    return lookup
+
+
+def _address(tensor: Tensor) -> int:
+    """Identify a tensor and its detached aliases, such as those in a `state_dict`."""
+    return plain(local_shard(tensor)).data_ptr()
+
+
+def _sharding(tensor: Tensor | None) -> tuple[Any, Any]:
+    return getattr(tensor, "device_mesh", None), getattr(tensor, "placements", None)
+
+
 def _in_layer(layer: Module, name: str) -> Lookup:
     """Look up a parameter, except while FSDP2 has put a gathered copy in its place."""
     reference = weakref.ref(layer)
-    is_sharded = hasattr(getattr(layer, name), "to_local")
+    sharding = _sharding(getattr(layer, name))
 
     def lookup() -> Tensor | None:
         tensor: Tensor | None = getattr(reference(), "_parameters", {}).get(name)
-        return tensor if hasattr(tensor, "to_local") == is_sharded else None
+        return tensor if _sharding(tensor) == sharding else None
 
     return lookup
 
 
 def have_equal_values(tensors: Iterable[Tensor], others: Iterable[Tensor]) -> bool:
     """Compare the samples of two lists of tensors with the same shapes."""
-    pairs = ((sample_of(a), sample_of(b)) for a, b in zip(tensors, others, strict=True))
+    both = zip(tensors, others, strict=True)
+    pairs = ((sample_of(a), sample_of(b)) for a, b in both if not (a.is_meta or b.is_meta))
     return not any(_differs(a, b) for a, b in pairs if a.numel() and a.shape == b.shape)
 
 

@@ -64,6 +64,7 @@ class ScoreCheck:
             yield
             return
         models = self._trained.modules
+        expected.follow_layers(models, accepted=self._trained.exchanged())
         called: dict[int, Any] = {}  # the modules of the models' classes, by id
         is_swapped = False
 

@@ -5,6 +5,7 @@ import copy
 import pytest
 import torch
 from torch import nn
+from torch.func import functional_call
 from torch.optim import SGD
 
 import gossipd
@@ -150,6 +151,18 @@ def leaving_it_loaded(model, average):
     return {"sum": 1.0, "records": 30}
 
 
+def functional(model, weights):
+    output = functional_call(model, weights, (torch.ones(1, WIDTH),))
+    return {"sum": output.item(), "records": 30}
+
+
+def in_vmap(model, average):
+    def call(weight):
+        return functional_call(model, {"weight": weight}, (torch.ones(WIDTH),))
+
+    return {"sum": torch.vmap(call)(model.weight[None]).item(), "records": 30}
+
+
 @pytest.mark.parametrize(
     ("evaluate", "warning"),
     [
@@ -158,8 +171,12 @@ def leaving_it_loaded(model, average):
         (lambda model, average: score(average), "calls a copy of the model"),
         (lambda model, average: score(copy.deepcopy(model)), None),
         (lambda model, average: score(average) | score(model), None),
+        (lambda model, average: functional(model, average.state_dict()), "loads other weights"),
+        (lambda model, average: functional(model, copy.deepcopy(model.state_dict())), None),
+        (lambda model, average: functional(new_model().to("meta"), model.state_dict()), None),
+        (in_vmap, None),
     ],
-    ids=["swap", "load", "copy", "equal copy", "teacher"],
+    ids=["swap", "load", "copy", "equal copy", "teacher", "func", "equal func", "meta", "vmap"],
 )
 def test_an_evaluation_of_other_weights_is_named_once(
     learner, training, folder, capsys, evaluate, warning
