@@ -439,8 +439,7 @@ class Turns:
                 self._shows_shared_model = False
 
     def _score(self) -> Message:
-        with self._handover.evaluating():
-            return self._evaluations.answer_together()
+        return self._handover.score(self._evaluations.answer_together)
 
     def _begin_turn(self, turn: Turn) -> None:
         """Leaves the job and raises Refused if the script is private and the job is not."""

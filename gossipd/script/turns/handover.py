@@ -293,11 +293,10 @@ class Handover:
             self._weights.replace(own, buffers=buffers)
             self.loaded = loaded
 
-    @contextmanager
-    def evaluating(self) -> Iterator[None]:
-        """See to it that this block scores the current weights, or else warn."""
-        with hiding_copies(self._all_optimizers), self._score_check.watching(self._fingerprint()):
-            yield
+    def score(self, evaluate: Callable[[], Message]) -> Message:
+        """Return the answer of `evaluate`, with scores only if they are of the current weights."""
+        with hiding_copies(self._all_optimizers):
+            return self._score_check.checked(evaluate, self._fingerprint())
 
     def finish(self, attachment: Attachment | None) -> None:
         """Give the optimizers' copies of the weights the final values, and leave the job."""

@@ -4,7 +4,8 @@ gossipd knows which model it has loaded, but other libraries change weights with
 swap in a moving average, or the second sequence of a schedule-free optimizer. So each loaded model
 leaves a `Fingerprint`, which is compared wherever the joint model is claimed:
 - in `peer.is_joint`;
-- in an evaluation, whose scores are stored for the joint model and choose the best one;
+- in an evaluation, whose scores are stored for the joint model and choose the best one. Scores of
+  other weights never reach the learner;
 - when a trainer returns, which gets the joint model back;
 - when the script exits.
 """
@@ -13,7 +14,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from gossipd.script.hooks.compiler import watching_classes
@@ -21,12 +22,14 @@ from gossipd.script.hooks.optimizers import weights_in
 from gossipd.script.model.fingerprint import Fingerprint, have_equal_values
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.processes.ranks import Ranks
+from gossipd.script.protocol import Message
 from gossipd.script.terminal import say
 
 SCORES_OTHER_WEIGHTS = (
     "WARNING: evaluate {}, such as a moving average (EMA) of this owner's own. So its scores are"
-    " NOT those of the joint model, and `best` chooses by them. Score the model as it is, or attach"
-    " the average with the model (gossipd manual scripts)"
+    " NOT those of the joint model: they are not recorded, and do not count for `best`. Score the"
+    " model as it is, or pass the averaged module to attach as shared=[average], and call that"
+    " (gossipd manual scripts)"
 )
 SWAPS = "loads other weights into the model"
 CALLS_COPY = "calls a copy of the model that has other weights"
@@ -50,41 +53,43 @@ def fingerprint_of(trained: TrainedModel, optimizers: Iterable[Any]) -> Fingerpr
 
 
 class ScoreCheck:
-    """Warns, once, if `evaluate` scores other weights than those that it was called for."""
+    """Withholds the scores of an `evaluate` that scores other weights than it was called for."""
 
     def __init__(self, trained: TrainedModel) -> None:
         self._trained = trained
         self._has_warned = False
 
-    @contextlib.contextmanager
-    def watching(self, expected: Fingerprint) -> Iterator[None]:
-        """Compare the weights at the model's first call in this block, or without a call, after the
-        block. A call may itself change weights, as that of an embedding with `max_norm` does."""
-        if self._has_warned:
-            yield
-            return
+    def checked(self, evaluate: Callable[[], Message], expected: Fingerprint) -> Message:
+        """Return the answer of `evaluate`, or one without scores if they are of other weights.
+
+        A model passes if one of its calls begins with the `expected` weights. Later ones may not:
+        a call may itself change weights, as that of an embedding with `max_norm` does. Without a
+        call, the weights are compared afterwards.
+        """
         models = self._trained.modules
         expected.follow_layers(models, accepted=self._trained.exchanged())
         called: dict[int, Any] = {}  # the modules of the models' classes, by id
-        is_swapped = False
+        has_passed: dict[int, bool] = {}  # for each model that was called, by id
 
         def on_call(module: Any) -> None:
-            nonlocal is_swapped
-            if id(module) not in called and module in models:
-                is_swapped = is_swapped or not expected.matches()
             called[id(module)] = module
+            if module in models and not has_passed.get(id(module)):
+                has_passed[id(module)] = expected.matches()
 
         with watching_classes(models, on_call):
-            yield
-        was_called = any(id(model) in called for model in models)
-        if is_swapped or not (was_called or expected.matches()):
-            self._warn(SWAPS)
-        elif _calls_only_copy(list(called.values()), models):
-            self._warn(CALLS_COPY)
+            answer = evaluate()
+        has_own_weights = all(has_passed.values()) if has_passed else expected.matches()
+        if not has_own_weights:
+            return self._withhold(SWAPS)
+        if _calls_only_copy(list(called.values()), models):
+            return self._withhold(CALLS_COPY)
+        return answer
 
-    def _warn(self, finding: str) -> None:
-        self._has_warned = True
-        say(SCORES_OTHER_WEIGHTS.format(finding))
+    def _withhold(self, finding: str) -> Message:
+        if not self._has_warned:
+            self._has_warned = True
+            say(SCORES_OTHER_WEIGHTS.format(finding))
+        return {"figures": {}}
 
 
 def _calls_only_copy(called: list[Any], models: list[Any]) -> bool:

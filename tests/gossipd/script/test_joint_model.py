@@ -175,10 +175,11 @@ def in_vmap(model, average):
         (lambda model, average: functional(model, copy.deepcopy(model.state_dict())), None),
         (lambda model, average: functional(new_model().to("meta"), model.state_dict()), None),
         (in_vmap, None),
+        (lambda model, average: swapping(model, average) | score(model), None),
     ],
-    ids=["swap", "load", "copy", "equal copy", "teacher", "func", "equal func", "meta", "vmap"],
+    ids=["swap", "load", "copy", "equal", "teacher", "func", "equal func", "meta", "vmap", "both"],
 )
-def test_an_evaluation_of_other_weights_is_named_once(
+def test_an_evaluation_of_other_weights_is_named_once_and_gives_no_score(
     learner, training, folder, capsys, evaluate, warning
 ):
     model, average = new_model(), new_model()
@@ -188,9 +189,34 @@ def test_an_evaluation_of_other_weights_is_named_once(
         options = {"evaluate": lambda: evaluate(model, average), "best": "+sum"}
         return loop(gossipd.attach(model, optimizer, **options), model, optimizer)
 
-    run_and_choose_first(learner, training(train), folder)
+    _, best, scores = run_and_choose_first(learner, training(train), folder)
+    assert scores == (None if warning else best.sum().item(),) * 2
     warnings = [line for line in capsys.readouterr().err.splitlines() if "WARNING" in line]
     assert [warning in line for line in warnings] == ([True] if warning else [])
+
+
+@pytest.mark.parametrize("is_functional", [False, True])
+def test_a_shared_average_is_scored(learner, training, capsys, is_functional):
+    model = new_model()
+    average = new_model().requires_grad_(False)
+    optimizer = SGD(model.parameters(), lr=1)
+
+    def evaluate():
+        return functional(model, average.state_dict()) if is_functional else score(average)
+
+    def train():
+        peer = gossipd.attach(model, optimizer, shared=[average], evaluate=evaluate, best="+sum")
+        return loop(peer, model, optimizer)
+
+    script = training(train)
+    learner.configure(rounds=1)
+    learner.round(1, torch.zeros(2 * WIDTH))
+    learner.ask(Evaluate())
+    kept, _ = learner.ask(KeepCandidate("1", ()))
+    learner.finish()
+    script.ended()
+    assert kept.score == average.weight.sum().item() != model.weight.sum().item()
+    assert "WARNING" not in capsys.readouterr().err
 
 
 def test_changed_weights_are_not_joint_during_the_run_or_after_it(learner, training, capsys):
