@@ -78,6 +78,7 @@ class Handover:
         # A few values of the weights before and after the last mixing, until the next step has
         # been checked with them (`_check_optimizer`).
         self._mixing_samples: tuple[list[float], list[float]] | None = None
+        self._has_warned_of_overwriting = False
         self._has_ever_moved = False  # whether the script's steps have changed the weights yet
         # Warns of tensors that change but are not exchanged. It exists only in the first process,
         # and only until `leave`.
@@ -359,11 +360,12 @@ class Handover:
     def _check_optimizer(self) -> None:
         """Warn if the optimizer has replaced the mixed weights by a copy of its own (DeepSpeed and
         other optimizers with master weights do)."""
-        if self._mixing_samples is None:
+        if self._mixing_samples is None or self._has_warned_of_overwriting:
             return
         (before, after) = self._mixing_samples
         self._mixing_samples = None
         if has_undone_mixing(before, after, self._weights.sample()):
+            self._has_warned_of_overwriting = True
             say(
                 "the optimizer overwrites the weights that the network has mixed: it keeps a copy"
                 " of its own (master weights). Train without it; other peers do not help this one"

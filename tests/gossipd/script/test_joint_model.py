@@ -249,6 +249,25 @@ def test_changed_weights_are_not_joint_during_the_run_or_after_it(learner, train
     assert "NOT the joint one" in capsys.readouterr().err
 
 
+def test_master_weights_are_named_once(learner, training, capsys):
+    model = new_model()
+    master = model.weight.detach().clone()
+
+    def train():
+        peer = gossipd.attach(model)
+        while not peer.finished:
+            model.weight.data.copy_(master.sub_(0.01))
+            peer.step()
+
+    script = training(train)
+    learner.configure(rounds=3)
+    for number in (1, 2, 3):
+        learner.round(number, torch.zeros(WIDTH))
+    learner.finish()
+    script.ended()
+    assert capsys.readouterr().err.count("overwrites the weights") == 1
+
+
 def test_a_fingerprint_notices_other_values_but_no_other_form():
     torch.manual_seed(0)
     model = nn.Conv2d(32, 32, 3)
