@@ -240,12 +240,12 @@ class Turns:
         """The number of steps of the whole training so far. It never decreases, so that schedules
         do not go back if a round is repeated.
         """
+        if self._peer.finished:
+            return self._last_steps_done
         will_attach = self._connection.attach is not None
         has_had_turn = self._state.round > 0
         if not will_attach and not has_had_turn:  # the script trains alone
             return self.steps.taken
-        if self._peer.finished:
-            return self._last_steps_done
         self._last_steps_done = min(self._peer.steps, max(self._last_steps_done, self._position))
         return self._last_steps_done
 
@@ -468,7 +468,9 @@ class Turns:
                 raise
 
     def _finish(self, reason: str) -> None:
-        self._last_steps_done = self.steps_done
+        # A script that gets the final model without a turn has no step left to take.
+        has_ended_earlier = self._state.round == 0 and self._is_shared_joint
+        self._last_steps_done = self._peer.steps if has_ended_earlier else self.steps_done
         self._peer.finished = True
         self._peer.reason = reason
         say(f"finished: {reason}")

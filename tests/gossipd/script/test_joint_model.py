@@ -328,6 +328,13 @@ def finished(learner, training):
     return script.ended(), model
 
 
+def test_no_step_is_left_for_a_script_that_attaches_to_a_finished_run(finished, training):
+    _, model = finished
+    peer = training(lambda: gossipd.attach(model, steps=200)).ended()
+    assert peer.finished
+    assert peer.steps_done == peer.steps == 200
+
+
 def test_the_final_model_can_be_converted_by_swapping_its_tensors(finished):
     """That is how torch converts the tensors of FSDP2."""
     peer, model = finished
