@@ -101,7 +101,9 @@ def _owner_count(run: DescribedRun) -> str | None:
         return None
     if run["is_complete"] is None:  # it is not known whether an owner was missing
         return f"? of {len(owners)}"
-    return f"{sum(not owner['missing'] for owner in owners)} of {len(owners)}"
+    # An owner with extra rounds makes the run incomplete, but it has taken part.
+    present = [owner for owner in owners if not owner["missing"] or owner.get("extra_rounds")]
+    return f"{len(present)} of {len(owners)}"
 
 
 def _scoring_owners(run: DescribedRun) -> str | None:

@@ -361,6 +361,7 @@ def _describe_owners(outcome: Outcome, *, me: str) -> list[RunOwner]:
                 "is_me": is_me,
                 "rounds": owner.rounds,
                 "missing": owner.missing,
+                "extra_rounds": owner.extra_rounds,
                 "steps_share": owner.steps_share,
                 "metrics": outcome.scores if is_me else owner.metrics,
                 "records": outcome.last.get("records", 0) if is_me else owner.records,

@@ -3,7 +3,7 @@
 The runs of a script are shown as a table, with one row for each run.
 """
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, Any, NotRequired, TypedDict
 
 
 class RunOwner(TypedDict):
@@ -14,6 +14,9 @@ class RunOwner(TypedDict):
     is_me: Annotated[bool, "whether it is this peer"]
     rounds: Annotated[int, "in how many rounds it took part; if it is gone, as seen from here"]
     missing: Annotated[str, "why it missed over a tenth of the run or trained on alone, or ''"]
+    extra_rounds: NotRequired[
+        Annotated[int, "if `missing` only says that it trained on alone: how many rounds; else 0"]
+    ]
     steps_share: Annotated[float | None, "the share of its time in steps, 0 to 1; if known"]
     metrics: Annotated[dict[str, float], "the final model's scores there, if it shows them"]
     records: Annotated[int, "the held-out records behind these; 0 if unknown"]

@@ -405,7 +405,8 @@ class RunOwners:
             if not has_too_few_rounds and self._outweighs_others(owner.peer, reports, last_round):
                 owner.is_pending = bool(pending)  # they may report as many rounds
                 if not pending:
-                    owner.missing = TRAINED_ON_ALONE.format(trained - owner.rounds)
+                    owner.extra_rounds = trained - owner.rounds
+                    owner.missing = TRAINED_ON_ALONE.format(owner.extra_rounds)
             elif has_too_few_rounds and not owner.is_pending:
                 # It was alone if it has trained enough and was never seen absent, and its rounds
                 # alone explain at least half of the rounds that it lacks.

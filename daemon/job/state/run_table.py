@@ -59,6 +59,8 @@ class Owner(msgspec.Struct, kw_only=True):
     name: str
     rounds: int = 0  # the number of rounds in which the owner's peer took part
     missing: str = ""  # why the owner missed rounds; '' if it does not count as missing
+    # Its rounds alone on top of the run's, if they and not an absence are why it is `missing`.
+    extra_rounds: int = 0
     is_pending: bool = False  # the owner has not reported all its rounds yet
     steps_share: float | None = None  # the fraction of its time that it spent in training steps
     # The scores that another owner shows, and the number of its held-out records (0 if that is not

@@ -12,6 +12,7 @@
  * @property {boolean} is_me
  * @property {number} rounds
  * @property {string} missing
+ * @property {number} [extra_rounds]
  * @property {number | null} steps_share
  * @property {Metrics} metrics
  * @property {number} records

@@ -73,6 +73,13 @@ def test_an_incomplete_run_and_the_owners_of_a_mean_are_named():
     assert lines[4].endswith("gossipctl model export --last-complete FILE 2")
 
 
+def test_an_owner_that_has_trained_more_alone_is_counted():
+    ann = {"name": "ann", "metrics": {}, "missing": "but it has trained 27 more alone"}
+    owners = [ann | {"extra_rounds": 27}, {"name": "bob", "metrics": {}, "missing": ""}]
+    run = described(1, owners=owners, is_complete=False, missing="ann …", last_complete_round=None)
+    assert "finished, incomplete  2 of 2" in runs.runs({"runs": [run]})
+
+
 @pytest.mark.parametrize(("word", "place"), [("3", 2), ("b", 1), ("next", 5), (RUNS[3]["run"], 3)])
 def test_a_number_a_name_or_an_id_means_a_run(word, place):
     assert find_run(RUNS, word) is RUNS[place]
