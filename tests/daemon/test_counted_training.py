@@ -8,6 +8,7 @@ from safetensors.numpy import save_file
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.round.counter import training_in
 from daemon.job.state.round_result import RoundResult
+from learner.protocol.messages import TellScript
 from tests.daemon import unreliable_peers
 from tests.daemon.test_healing import befall, end, reach, run_of
 from tests.daemon.test_plans import (
@@ -151,7 +152,31 @@ async def test_the_record_has_the_rounds_that_an_owner_has_trained_alone(peers, 
             more = 60 + alone - entry["rounds"]
             assert entry["rounds"] >= 58
             assert entry["missing"] == f"but it has trained {more} more alone"
+            assert entry["extra_rounds"] == more
             assert run["is_complete"] is False
+
+
+@EXCHANGES
+async def test_a_scripts_last_lines_agree_on_rounds_that_it_has_trained_alone(peers, sections):
+    network = Network(lines_of("ab", 0.05), rounds=30, training={"min_peers": 1}, **sections)
+    first, last = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 8)
+        lines = []
+        inner_call = first.peer.learner.call
+
+        async def call(command, *arguments, **options):
+            if isinstance(command, TellScript):
+                lines.append(command.reason)
+            return await inner_call(command, *arguments, **options)
+
+        first.peer.learner.call = call
+        last.crash()
+        await end([first])
+        assert len(first.script.seen) == 30 * STEPS
+        assert any(line.startswith("who took part in the 30 rounds: a in 30 (") for line in lines)
+        assert lines[-1].startswith("30 of 30 rounds are done")
 
 
 async def test_a_few_rounds_alone_leave_the_run_complete(peers):

@@ -250,6 +250,14 @@ class FinalModels:
             by_member[peer] = Rounds(trained=count, alone=alone, has_ended=has_ended)
         return by_member
 
+    def trained_rounds(self) -> int:
+        """Return the rounds that have trained the model. After the run's end, these include the
+        rounds that this peer has repeated alone, which do not advance its round number.
+        """
+        local = self._local
+        outcome = local.run_table.outcome_of(local.progress.run)
+        return local.progress.position.round if outcome is None else outcome.trained_rounds
+
     def participation(self) -> str:
         """Build the sentence that says in how many rounds a partner has used each member's update;
         '' if no other member could take part.
@@ -259,7 +267,7 @@ class FinalModels:
         """
         local = self._local
         outcome = local.run_table.outcome_of(local.progress.run)
-        rounds = local.progress.position.round if outcome is None else outcome.trained_rounds
+        rounds = self.trained_rounds()
         owners = [] if outcome is None else outcome.owners
         reports = self.rounds_by_member()
         recorded = {owner.peer for owner in owners}

@@ -142,7 +142,8 @@ class Conclusion:
         await self._owners.enter(self._one_model.repeats)  # stores who has trained the run
         self._last_complete.on_end()  # enters that saved model into the outcome, or deletes it
 
-        end_text = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
+        rounds = self._final_models.trained_rounds()
+        end_text = reason or f"{rounds} of {job.training.rounds} rounds are done"
         if differences := self._final_models.differences(job):
             end_text = f"{end_text}; {differences}"
         if progress.health.drops:  # metrics that have collapsed during training
