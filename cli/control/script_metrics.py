@@ -6,7 +6,7 @@ They have the same names as in the table of runs (`cli.control.run_table`).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 from typing import TYPE_CHECKING
 
 from cli.control.run_table import TRAIN_LOSS, main_metrics
@@ -56,6 +56,14 @@ def rounds_with_metrics(history: Sequence[StoredRound], limit: int) -> list[Stor
             newer_values.update(names)
     chosen = sorted(ranks, key=lambda place: ranks[place])[:limit]
     return [history[place] for place in sorted(chosen)]
+
+
+def final_lines(runs: Sequence[DescribedRun], versions: Set[str]) -> list[str]:
+    """Format the final metrics of the runs that have one of these `versions`, the oldest first.
+    `runs` has the newest first, as from `job.runs`.
+    """
+    chosen = [run for run in runs if not versions.isdisjoint(run.get("versions", ()))]
+    return [line for run in reversed(chosen) if (line := final_line(run))]
 
 
 def final_line(run: DescribedRun) -> str:

@@ -104,7 +104,7 @@ def run_command(
 ) -> int:
     """Run a script for the daemon at `socket`. Returns its exit code; 128 + n if signal n ended it.
 
-    `flags` holds the environment variables for --set and --fresh.
+    `flags` holds the environment variables for the script, such as those for --set and --fresh.
     """
     signals = launcher.signals
     display = launcher.display

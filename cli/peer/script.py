@@ -23,7 +23,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from cli.control.script_metrics import final_line
+from cli.control.script_metrics import final_lines
 from cli.launcher.display import Display
 from cli.launcher.foreground import Launcher, open_launcher, run_command
 from cli.launcher.leaving import after_interrupt
@@ -34,6 +34,7 @@ from cli.peer.script_job import submit_job
 from daemon.job.life import State
 from gossipd.client import ControlError, Target, connection_errors
 from gossipd.daemon import Daemon
+from gossipd.script.runs.attached_runs import RUNS_FILE, read_runs, runs_file
 from gossipd.script.runs.config_values import FRESH, SET
 from learner.job.partial_files import is_partial
 from learner.job.reading import read_table
@@ -87,7 +88,10 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
                 flags = _flag_variables(arguments, daemon)
                 if signals:
                     raise Interrupted
-                code = run_command(command, daemon.target.socket_path, flags, launcher)
+                with runs_file(daemon.target.socket_path) as path:
+                    flags[RUNS_FILE] = str(path)
+                    code = run_command(command, daemon.target.socket_path, flags, launcher)
+                    attached_runs = read_runs(path)
             # Only a daemon that this command has started (`is_new`) ends with it, so only then must
             # the command wait for the other peers.
             if code == 0 and not signals:
@@ -95,7 +99,7 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
                 if running.is_new and not has_no_training:
                     _let_others_finish(daemon, signals, display)
         if code == 0 and not signals:
-            _show_final_metrics(daemon, display)
+            _show_final_metrics(daemon, attached_runs, display)
         # Also after a failure: the same full disk may have kept the script from saving.
         if running.is_new and (text := export_unsaved_model(daemon)):
             display.say(text)
@@ -113,11 +117,10 @@ def _partial_file(path: Path | None) -> dict[str, Any] | None:
     return table if table is not None and is_partial(table) else None
 
 
-def _show_final_metrics(daemon: Daemon, display: Display) -> None:
+def _show_final_metrics(daemon: Daemon, attached_runs: set[str], display: Display) -> None:
     with contextlib.suppress(ControlError):  # the script has succeeded all the same
-        for run in daemon.call("job.runs")["runs"]:
-            if run["is_current"] and (line := final_line(run)):
-                display.say(line)
+        for line in final_lines(daemon.call("job.runs")["runs"], attached_runs):
+            display.say(line)
 
 
 def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, str]:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -311,7 +312,40 @@ def test_a_run_waits_for_a_member_of_the_run_before_for_the_stated_time(pair):
     ]
     assert waits[0].startswith("the first round waits for the script of bob")
     says(folder, "alice", "alice in 7 (7 of them alone), bob in none")
+    says(folder, "alice", "finished: 7 of 7 rounds are done")
     before, *folds = lines_of(folder, "alice")[-4:]
     assert folds[0]["began_at"] - before["ended_at"] > 3
     assert len(waits) == 1
     assert [fold["steps"] for fold in folds] == [50, 60, 70]  # the job was submitted as fresh
+
+
+SCORED = """
+import numpy as np, gossipd
+config = gossipd.config(score=1.0, runs="a")
+for name in config["runs"]:
+    weights = {"w": np.zeros(2, np.float32)}
+    peer = gossipd.attach(weights, steps=20, run=name, evaluate=lambda: {"top1": config["score"]})
+    while not peer.finished:
+        peer.step()
+"""
+
+
+def test_gossipd_run_ends_with_the_metrics_of_the_runs_that_its_script_had(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("s")
+    (folder / "scored.py").write_text(SCORED)
+    (folder / "idle.py").write_text("")
+
+    def last_lines(*words):
+        command = [*module_command("cli.gossipd"), "run", "--data-dir", "alice", *words]
+        with running(command, folder, "alice.log") as process:
+            assert process.wait(LIMIT_S) == 0
+        return re.findall(r"gossipd run: (run \d+: top1 \d+)", (folder / "alice.log").read_text())
+
+    with local_peer("alice", folder / "alice") as alice:
+        alice.call("job.submit", job={"model": {"name": "script"}, "training": {"min_peers": 1}})
+        assert last_lines("scored.py") == ["run 1: top1 1"]
+        folds = last_lines("--set", "score=2", "--set", "runs=ab", "scored.py")
+        assert folds == ["run 2: top1 2", "run 3: top1 2"]
+        assert last_lines("scored.py") == ["run 1: top1 1"]
+        assert last_lines("idle.py") == []
+        assert not list(alice.target.socket_path.parent.glob("*.runs"))

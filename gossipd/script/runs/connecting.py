@@ -19,6 +19,7 @@ from gossipd.script.protocol import (
     NotRunning,
     Refused,
 )
+from gossipd.script.runs.attached_runs import append_run
 from gossipd.script.runs.finding import RunRequest
 from gossipd.script.terminal import Waiting
 from gossipd.script.transport.connection import SEE_STATUS, Attachment
@@ -65,6 +66,7 @@ def connect_to_learner(
             addressed = replace(hello, run=location.run, is_run_finished=location.is_finished)
             if (attachment := try_to_connect(target, weights, addressed)) is not None:
                 request.on_attached(location)
+                append_run(location.run or attachment.welcome.run)
                 return replace(attachment, why_waiting=lambda: _why_no_turn(target))
         waiting.pause(location.reason or _why_waiting(target))
 
