@@ -33,7 +33,7 @@ class Consensus(Algorithm):
         # The job's checks refuse this too, but not for a user's class that derives from this one.
         if settings.algorithm.contraction and settings.gossip.sends_changes:
             reason = "algorithm.contraction needs every round's whole message"
-            raise LearnerError("job", Message(reason, 'leave it out, or set gossip.wire = "int8"'))
+            raise LearnerError("job", Message(reason, 'set it to 0, or gossip.wire = "int8"'))
         if is_built_in(self):  # a user's class may do more in `local` and `mix`
             self.only_averages = not settings.algorithm.contraction
             self._trains = False

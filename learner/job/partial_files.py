@@ -6,6 +6,7 @@ defaults. Any other file is *partial*: what it does not name keeps its value.
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from typing import Any
 
@@ -13,9 +14,14 @@ from learner.job.data_sources import is_public
 from learner.job.defaults import as_submitted
 from learner.job.reading import default_script_job
 from learner.job.settings import Job
+from learner.schema import as_table, flat
 
 # The keys, by section, with which a file says what is trained.
 SUBJECT_KEYS = {"model": {"name", "base"}, "data": {"source", "columns", "attached"}}
+KEPT = (
+    "this file changes only the settings that it names, and the others keep their values. To leave"
+    " one of those out, write its default: {}"
+)
 
 
 def is_partial(table: dict[str, Any]) -> bool:
@@ -45,18 +51,42 @@ def completed(partial: dict[str, Any], job: Job) -> dict[str, Any]:
         written["plan"] = {"auto": False}
     if job.names_graph:
         written.setdefault("gossip", {})["topology"] = job.gossip.topology
-    if isinstance(partial.get("algorithm"), str):
-        partial = {**partial, "algorithm": {"name": partial["algorithm"]}}
-    for name, value in partial.items():
+    for name, value in _with_algorithm_section(partial).items():
         is_section = isinstance(value, dict) and isinstance(written.get(name), dict)
         written[name] = written[name] | value if is_section else value
     return written
+
+
+def kept_note(partial: dict[str, Any], job: Job) -> str:
+    """Name the settings that a partial file keeps from `job`, and their defaults; '' if it keeps
+    only defaults.
+
+    The checks of a job often advise to leave a key out. That does not help if the key comes from
+    `job`, so this note goes with their problems.
+    """
+    defaults = flat(as_table(default_script_job() if job.trains_script else Job()))
+    kept = flat(completed(partial, job)).keys() - flat(_with_algorithm_section(partial)).keys()
+    values = flat(as_table(job))
+    subject = {f"{section}.{key}" for section, keys in SUBJECT_KEYS.items() for key in keys}
+    resets = [
+        f"{key} = {json.dumps(default)}"
+        for key, default in defaults.items()
+        if key in kept - subject and values.get(key, default) != default
+    ]
+    return KEPT.format(", ".join(resets)) if resets else ""
 
 
 def is_unchanged(changed: Job, job: Job) -> bool:
     """Whether the job from `completed` is `job` again."""
     training = replace(changed.training, start=job.training.start)
     return as_submitted(replace(changed, training=training)) == as_submitted(job)
+
+
+def _with_algorithm_section(partial: dict[str, Any]) -> dict[str, Any]:
+    """`algorithm = "NAME"` is short for a section with only that name."""
+    if isinstance(partial.get("algorithm"), str):
+        return {**partial, "algorithm": {"name": partial["algorithm"]}}
+    return partial
 
 
 def _differences(table: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:

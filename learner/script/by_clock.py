@@ -21,7 +21,7 @@ from gossipd.script.transport.handshake import Hello
 from learner.errors import LearnerError
 from learner.job import pace
 
-FIXED_STEPS_HINT = "submit the job without training.round_s"
+FIXED_STEPS_HINT = "submit the job with training.round_s = 0"
 SCRIPT_TOO_OLD = OwnerMessage(
     "the job has training.round_s, and the script's gossipd is too old to end a turn by the clock",
     f"upgrade gossipd in the script's environment, or {FIXED_STEPS_HINT}",

@@ -163,7 +163,7 @@ def test_several_processes_agree_on_the_end_with_few_broadcasts(time):
 
 @pytest.mark.parametrize(("follows_clock", "remedy"), [(None, "upgrade"), (False, "Flower")])
 def test_a_script_that_cannot_follow_the_clock_is_refused(follows_clock, remedy):
-    with pytest.raises(LearnerError, match=f"{remedy}.*without training.round_s"):
+    with pytest.raises(LearnerError, match=f"{remedy}.*with training.round_s = 0"):
         check_follows_clock(Hello(parameters=[], follows_clock=follows_clock))
 
 

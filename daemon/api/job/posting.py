@@ -26,7 +26,7 @@ from daemon.api.job.shown_terms import terms_fingerprint
 from daemon.config.settings import Config
 from daemon.control.auditing import note_run
 from daemon.control.declaring import Audit, method
-from daemon.control.errors import Code, job_invalid, refused
+from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.bases.job_base import described
 from daemon.job.life import State
 from daemon.job.local_job import LocalJob
@@ -51,7 +51,7 @@ from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
 from learner.job.defaults import ScriptTraits, as_shown
 from learner.job.lengths import written_length
-from learner.job.partial_files import can_be_changed, completed, is_partial, is_unchanged
+from learner.job.partial_files import can_be_changed, completed, is_partial, is_unchanged, kept_note
 from learner.job.reading import job_from_table
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import MIN_MEMBERS
@@ -402,8 +402,9 @@ async def submit(
     to_change = None
     if posted is not None and is_partial(table) and can_be_changed(posted.job):
         to_change = current.templates.current() if posted.job.trains_script else posted.job
-        table = completed(table, to_change)
-    parsed = await checked_job(current.config, table, None)
+        parsed = await _changed_job(current.config, table, to_change)
+    else:
+        parsed = await checked_job(current.config, table, None)
     if for_later_runs:
         return _correct_template(current, parsed)
     if posted and to_change and not fresh and is_unchanged(parsed, to_change):
@@ -536,6 +537,17 @@ async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | No
     if config.learner.enabled:
         await _check_code(config, parsed)
     return parsed
+
+
+async def _changed_job(config: Config, changes: dict[str, Any], job: Job) -> Job:
+    """Apply a partial file's table to `job`, and check the result. Raises RpcError."""
+    try:
+        return await checked_job(config, completed(changes, job), None)
+    except RpcError as error:
+        note = kept_note(changes, job)
+        if error.code is not Code.JOB_INVALID or not note:
+            raise
+        raise job_invalid(f"{error}\n{note}", *error.data["problems"], note) from None
 
 
 async def _table_of(job: dict[str, Any] | None, toml: str | None) -> dict[str, Any]:

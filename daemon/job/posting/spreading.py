@@ -151,7 +151,7 @@ class JobSpreader:
             if version < SECRET_AUGMENTATION_SINCE and job.privacy.active and job.data.augment:
                 raise JobRejected(
                     f"with data.augment, ε does not hold at {self._local.name_of(peer)}: upgrade"
-                    " gossipd there first, or leave that out"
+                    " gossipd there first, or set data.augment = []"
                 )
             unknown = unknown_to(version, job)
             if not unknown:
@@ -159,7 +159,8 @@ class JobSpreader:
             name = self._local.name_of(peer)
             raise JobRejected(
                 f"{name} cannot read this job: it speaks protocol version {version}, which does not"
-                f" have {', '.join(unknown)}; upgrade gossipd at {name} first, or leave that out"
+                f" have {', '.join(unknown)}; upgrade gossipd at {name} first, or set that to its"
+                " default"
             )
 
     async def _sign_and_store(self, job: Job, is_repeat: bool) -> tuple[PostedJob, Approval]:

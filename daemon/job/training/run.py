@@ -84,7 +84,7 @@ NO_IMPORT = (
 NO_IMPORT_IN_HISTORY = (
     "this run compresses its exchanges, so all owners have one joint model, which would replace an"
     " imported one at once. Import it when the run has ended, and then submit the job with more"
-    " training.rounds; or submit it with plan.auto = false and without plan.bits, and import again"
+    " training.rounds; or submit it with plan.auto = false and plan.bits = 0, and import again"
 )
 
 

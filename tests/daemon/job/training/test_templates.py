@@ -272,3 +272,13 @@ async def test_the_template_of_0_5_leaves_the_default_rounds_to_the_script(peers
         stored = as_submitted(replace(script_job(), length_keys=None, leaves_plan=False))
         ann.local.remember({OLD_TEMPLATE_KEY: json.dumps(stored)})
         assert await planned(ann, 200, run="fold0") == (20, 10)
+
+
+async def test_a_partial_file_that_conflicts_with_a_kept_setting_hears_how_to_undo_that(peers):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await ann.call("job.submit", job={"model": {"name": "script"}, "plan": {"bits": 3}})
+        with pytest.raises(RpcError, match=r"(?s)fixed plan.*its default: plan\.bits = 0"):
+            await ann.call("job.submit", toml="plan.auto = true")
+        await ann.call("job.submit", toml="plan.auto = true\nplan.bits = 0")
+        assert ann.job.posted.job.plan.auto
