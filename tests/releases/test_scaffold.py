@@ -28,6 +28,7 @@ STOPS_IN = 6
 # five steps at the rate 0.1 ends at 0.69, and the largest gain at 0.76.
 POOLED = pytest.approx(0.8, abs=0.045)
 NEAR_POOLED = pytest.approx(0.8, abs=0.08)  # today's gains swing below that largest one
+ALONE = 'model.name = "script"\ntraining.min_peers = 1'  # the changelog's upgrade step
 JOB = f"""
 model.name = "script"
 training = {{ rounds = {ROUNDS}, local_steps = 5, min_peers = 2 }}
@@ -125,7 +126,7 @@ def test_a_release_follows_the_experiment_of_todays_founder(network, commit):
 def test_the_script_in_the_manual_of_a_release_learns_its_sum(network, commit):
     seeded = f"import torch; torch.manual_seed(0)\n{script_of_manual(commit)}"
     (network.folder / "train.py").write_text(seeded)
-    (network.folder / "job.toml").write_text('model.name = "script"')
+    (network.folder / "job.toml").write_text(ALONE)
     launcher = network.run(TODAY, "--job", "job.toml", "--set", "lr=0.03")
     output, errors = launcher.communicate(timeout=LIMIT_S)
     sums = [float(line.split()[-1]) for line in output.splitlines()]
@@ -140,6 +141,6 @@ def test_the_script_in_the_guide_of_a_release_learns_the_digits(network, commit)
         "print(evaluate()['accuracy'].item())",
     ]
     (network.folder / "train.py").write_text("\n".join(lines))
-    (network.folder / "job.toml").write_text('model.name = "script"')
+    (network.folder / "job.toml").write_text(ALONE)
     accuracy, _ = outcome_of(network.run(TODAY, "--job", "job.toml", "--set", "lr=0.01"))
     assert accuracy > 0.85
