@@ -40,6 +40,7 @@ class CandidateScored:
     counts: tuple[int, ...] = (0,)  # the groups of records: in all, and then in each class
     is_lower_bound: bool = True  # whether `counts` is only estimated from an accuracy
     why_unwritten: str = ""  # why KeepCandidate has left no file, as on a full disk
+    is_of_other_weights: bool = False  # the script has scored another model, such as its own EMA
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,6 +34,8 @@ def evaluation_of(answer: Message, task: Task) -> tuple[Evaluation, str]:
     Returns the evaluation, and a text that says why its predictions cannot be used ('' if they can,
     or if it has sent none).
     """
+    if answer.get("other_weights"):
+        return Evaluation(None, None, 0, is_of_other_weights=True), ""
     metrics = finite_metrics(answer["figures"])
     evaluation = Evaluation(metrics.pop("accuracy", None), metrics.pop("loss", None), 0, metrics)
     if "predictions" not in answer:

@@ -61,6 +61,8 @@ def _scored(
     """`best` is the metric, with its sign."""
     if evaluation is None:
         return CandidateScored(sha256, sketch(vector))
+    if evaluation.is_of_other_weights:
+        return CandidateScored(sha256, sketch(vector), is_of_other_weights=True)
     scores = evaluation.scores
     counts = (evaluation.counted,) if scores is None else tuple(scores.counts["all"])
     score = evaluation.metrics.get(best[1:])

@@ -56,6 +56,7 @@ class Evaluation:
     predictions: Predictions | None = field(default=None, compare=False, repr=False)
     scores: Scores | None = None  # from `scored`: the metrics of each half and the constant answer
     counted: int = 0  # for a script without predictions: a lower bound on its evaluated records
+    is_of_other_weights: bool = False  # a script has scored another model, so there are no metrics
 
     @property
     def metrics(self) -> dict[str, float]:

@@ -41,6 +41,21 @@ for target in (2, 4):
     peer.load_best()
     print(model["w"][0])
 """
+WARM_UP = """
+import copy, torch, gossipd
+model = torch.nn.Linear(1, 1, bias=False)
+model.weight.data.zero_()
+average = copy.deepcopy(model)
+def evaluate():
+    if model.weight.item() <= 2:
+        average.load_state_dict(model.state_dict())
+    return {"score": average(torch.ones(1)).item(), "records": 20}
+peer = gossipd.attach(model, evaluate=evaluate, best="score")
+while not peer.finished:
+    model.weight.data += 1
+    peer.step()
+print(peer.load_best(), model.weight.item())
+"""
 
 
 class Owners:
@@ -225,6 +240,16 @@ def test_a_script_that_asks_for_an_ended_run_gets_its_best_model_again(owners):
         done = subprocess.run([*command, "folds.py"], capture_output=True, text=True, check=True)
         assert done.stdout.split() == ["2.0", "4.0"]
     assert "this run has ended earlier" in done.stderr
+
+
+def test_an_averages_warm_up_does_not_choose_the_best_model(owners):
+    training = "rounds = 6\nevaluate_every = 1\nmin_peers = 1"
+    (owners.folder / "job.toml").write_text(JOB.format("", training))
+    (owners.folder / "average.py").write_text(WARM_UP)
+    command = [*module_command("cli.gossipd"), "run", "--data-dir=alice", "--job=job.toml"]
+    done = subprocess.run([*command, "average.py"], capture_output=True, text=True, check=True)
+    assert done.stdout.split() == ["None", "6.0"]
+    assert "no best model was chosen" in done.stderr
 
 
 def test_patience_follows_the_mean_and_secure_sums_round_its_weights(owners):

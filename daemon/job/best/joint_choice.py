@@ -304,8 +304,11 @@ class JointChoice:
         verdict = tally.verdict() if self._ballot.has_ended else None
         if verdict is not None:
             await self._accept(verdict)
-        elif self._ballot.verdict is None and (best := tally.best()) is not None:
-            await self._export_own_copy(best, tally)
+        elif self._ballot.verdict is None:
+            if (best := tally.best()) is not None:
+                await self._export_own_copy(best, tally)
+            elif self._own.scores_other_weights and self._exported is not None:
+                self._remove_export()  # the scores that chose it were taken back
         self._drop_beaten()
         self._show_candidates()
         self._own.publish()

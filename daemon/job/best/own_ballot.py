@@ -7,6 +7,8 @@ Rules kept here:
 - the threshold for small cells applies as to a run's final scores (`daemon.job.scripts.scores`);
 - with secure aggregation, the number of records is rounded, as that of the training records is;
 - if the number of records changes, the earlier scores are of other data, and are taken back;
+- they are also taken back if the script scores other weights. An average may equal the model during
+  its warm-up, and the best model must not be chosen among those first rounds alone;
 - an owner that withdraws from the job takes its ballot back (`daemon.job.posting.withdrawals`).
 """
 
@@ -52,6 +54,8 @@ class OwnBallot:
         self.value = stored if stored is None or stored.layout == layout else self._new(stored.by)
         self.warning = ""
         """What the owner has to know about the last score, or ''."""
+        self.scores_other_weights = False
+        """Whether the script has scored other weights in place of the last candidate."""
 
     def _new(self, by: str) -> Ballot:
         return Ballot(by, self._layout)
@@ -81,7 +85,8 @@ class OwnBallot:
         entries = [entry for entry in self.value.entries if entry.place != place]
         score = scored.score if scored.score is not None and self._may_show(scored) else None
         records = self.value.records if score is None else self._weight_of(scored)
-        if records != self.value.records:
+        self.scores_other_weights = scored.is_of_other_weights
+        if records != self.value.records or scored.is_of_other_weights:
             entries = [replace(entry, score=None) for entry in entries]
         earlier = self.value.entry_at(place)
         was_closed = earlier is not None and earlier.was_closed

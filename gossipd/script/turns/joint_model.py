@@ -89,7 +89,7 @@ class ScoreCheck:
         if not self._has_warned:
             self._has_warned = True
             say(SCORES_OTHER_WEIGHTS.format(finding))
-        return {"figures": {}}
+        return {"figures": {}, "other_weights": True}
 
 
 def _calls_only_copy(called: list[Any], models: list[Any]) -> bool:

@@ -53,3 +53,9 @@ def test_one_more_record_is_not_shown_and_other_data_take_the_old_scores_back(ow
     assert "The difference could tell" in own.warning
     assert own.enter(Place(3), scored(80, (80,)))
     assert [entry.score for entry in own.value.entries] == [None, None, 0.5]
+
+
+def test_an_evaluation_of_other_weights_takes_the_old_scores_back(own):
+    assert own.enter(Place(1), scored(50, (50,)))
+    assert not own.enter(Place(2), CandidateScored("0" * 64, (0.0,) * 4, is_of_other_weights=True))
+    assert [entry.score for entry in own.value.entries] == [None, None]
