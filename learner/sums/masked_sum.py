@@ -212,7 +212,8 @@ class Update:
     def _difference(self, values: slice, scratch: NDArray[Any]) -> NDArray[Any]:
         """Compute the update at the indices `values`, and return it as a view of `scratch`."""
         out = scratch[: values.stop - values.start]
-        return np.subtract(self._message[values], self._joint[values], out=out, dtype=out.dtype)
+        np.subtract(self._message[values], self._joint[values], out=out, dtype=out.dtype)
+        return out
 
     def _exponent(self, part: slice) -> int:
         """Return an exponent e such that all values in this part of the update are below 2**e."""
