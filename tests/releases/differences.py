@@ -44,6 +44,14 @@ SCALED_SCAFFOLD = (
     "The steps of SGD were shortened by a regime of their own, and ordinary scripts ended far"
     " behind FedAvg. One rule shortens a turn's change now, and restarts each weight's momentum."
 )
+BEFORE_REMAINDERS = (
+    "10f101a", "0396abb", "f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7", "b7cd5bc0",
+    "4993cb2be",
+)  # fmt: skip
+LEADER_ALONE = (
+    "A script's job file without training.min_peers lowered it from 2 to 1, so the leader could"
+    " finish before the others had joined. A stored job keeps its value."
+)
 
 CORRECTED: tuple[Corrected, ...] = (
     Corrected("jobs", "*, async", BEFORE_EDGES, ASYNC),
@@ -114,4 +122,12 @@ CORRECTED: tuple[Corrected, ...] = (
     Corrected("own code", "cautious scaffold, *", ("623938d7",), SWINGING_SCAFFOLD),
     Corrected("jobs", "scaffold, *", ("b7cd5bc0",), SCALED_SCAFFOLD),
     Corrected("own code", "cautious scaffold, *", ("b7cd5bc0",), SCALED_SCAFFOLD),
+    Corrected("jobs", "* docs/reference/training.md, block 0", ("4993cb2be",), LEADER_ALONE),
+    Corrected("jobs", "*/bandwidth.md, block 0", ("623938d7", "b7cd5bc0"), LEADER_ALONE),
+    Corrected(
+        "scripts",
+        "weights in bfloat16*",
+        BEFORE_REMAINDERS,
+        "Each joint model was rounded to 16 bits, and the rest was dropped. It adds up now.",
+    ),
 )
