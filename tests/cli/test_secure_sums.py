@@ -44,6 +44,8 @@ def waiting(daemon, status):
         "train.status": {"round": 0},
         "job.show": {
             "run": RUN,
+            "version": 1,
+            "weakening": "",
             "author": "b" * 52,
             "unapproved": "it would train on your data",
             "private_data": "folder:/scans",

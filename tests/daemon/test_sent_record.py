@@ -4,13 +4,14 @@ import dataclasses
 import typing
 
 import torch
+import trio
 
 from daemon.job.exchange.inbox import MODEL, NEWEST
 from daemon.job.state import messages
 from daemon.job.state.topics import FIGURES, RESULTS, TOPICS
 from gossipd_study.report.privacy import KINDS
 from learner.job.settings import Training
-from learner.protocol.messages import Mix
+from learner.protocol.messages import Mix, RunLocal
 
 
 async def sent(peer):
@@ -27,10 +28,11 @@ async def test_a_model_that_is_fetched_before_the_mixing_is_on_record_with_its_r
         b = await start("b", work_s=5.0)
         await a.until(lambda: a.progress.position.round == 2)
         mixed = a.model()
-        await a.until(lambda: not torch.equal(a.model(), mixed))  # it waits for b now
+        await trio.sleep(2)  # it has taken the next turn's steps, and waits for b now
+        assert sum(isinstance(command, RunLocal) for command in a.learner.commands) == 3
         _, model = await b.overlay.fetch(a.id, a.progress.run, MODEL, NEWEST, check=lambda _: None)
         assert sum(isinstance(command, Mix) for command in a.learner.commands) == 2
-        assert torch.equal(torch.frombuffer(bytearray(model), dtype=torch.float32), a.model())
+        assert torch.equal(torch.frombuffer(bytearray(model), dtype=torch.float32), mixed)
         entry = (await sent(a))[MODEL]
         assert (entry.peer, entry.last_round) == (b.id, 3)
 

@@ -242,7 +242,9 @@ function ownersCell({ owners, is_complete: isComplete, missing }) {
   if (!owners.length) return plainCell(null);
   if (isComplete === null) return { value: null, text: `? of ${owners.length}` };
   // An owner with extra rounds makes the run incomplete, but it has taken part.
-  const absent = owners.filter((owner) => owner.missing && !owner.extra_rounds).map((owner) => owner.name);
+  const absent = owners
+    .filter((owner) => owner.missing && !owner.extra_rounds)
+    .map((owner) => owner.name);
   const count = owners.length - absent.length;
   const without = absent.length ? `, without ${absent.join(", ")}` : "";
   const hint = missing || owners.map((owner) => owner.name).join(", ");
