@@ -26,7 +26,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from learner.exchange.top_k import TopK
+from learner.exchange.copies.top_k import TopK
 from learner.exchange.wire_format import WireFormat
 from learner.job.settings import Model
 from learner.lab import Experiment, outcomes, specs, table

@@ -80,8 +80,8 @@ def _serve_statistics(channel: Channel) -> None:
 
 def _serve_averages(channel: Channel) -> None:
     """Serve the API's method `average`."""
+    from learner.exchange.sums import means
     from learner.replies import reply_to
-    from learner.sums import means
 
     pool = Pool()
     with pool.opened(), contextlib.suppress(ChannelClosed):

@@ -203,7 +203,7 @@ def test_a_daemon_loads_only_what_it_uses():
     unused = (
         *("gossipd_study.api", "gossipd_study.home", "gossipd_study.answer"),
         *("gossipd_study.page.app", "gossipd_study.totals.study_run"),
-        *("daemon.job.training.run", "daemon.job.exchange.rounds"),  # until there is a job
+        *("daemon.job.training.run", "daemon.job.exchange.gossip.rounds"),  # until there is a job
         *(
             "asyncio",
             "http.server",

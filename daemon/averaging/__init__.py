@@ -1,7 +1,7 @@
 """Implements `average`, an all-reduce for programs at several members, without a job.
 
-It uses the same agreement and sum as secure aggregation (`daemon.job.sums`). Start reading at
-`Call.run`. docs/programming/average.md says what callers may rely on.
+It uses the same agreement and sum as secure aggregation (`daemon.job.exchange.sums`). Start reading
+at `Call.run`. docs/programming/average.md says what callers may rely on.
 
 A *call* asks for the weighted mean of some tensors with all members that call with the same *key*.
 The key is a name that the callers choose. It can be used again, and its means are numbered from 1.

@@ -28,11 +28,11 @@ from daemon.averaging.layout import Layout
 from daemon.averaging.partners import Partners
 from daemon.averaging.request import AverageFailed, Mean, Request
 from daemon.averaging.used_key import UsedKey
+from daemon.job.exchange.sums import events
+from daemon.job.exchange.sums.events import MaskForGroup
+from daemon.job.exchange.sums.transfers import RETRY_S, SHARE, SLICE, Incoming, Served, all_reduce
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.sum_notes import Ready
-from daemon.job.sums import events
-from daemon.job.sums.events import MaskForGroup
-from daemon.job.sums.transfers import RETRY_S, SHARE, SLICE, Incoming, Served, all_reduce
 from learner.job.secure_sums import MAX_MEMBERS
 from learner.protocol import means
 from learner.protocol.channel import Buffer

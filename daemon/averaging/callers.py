@@ -1,8 +1,8 @@
 """Finds the members that call with the same key, and agrees with them on the sum group.
 
-The agreement is that of secure aggregation (`daemon.job.sums.agreement`), for a run of one round.
-The mean takes the place of the joint model. So `Joint()` stands for "no mean yet", `Joint(1, ...)`
-for "has the mean", and a donor is a member that has the mean.
+The agreement is that of secure aggregation (`daemon.job.exchange.sums.agreement`), for a run of one
+round. The mean takes the place of the joint model. So `Joint()` stands for "no mean yet", `Joint(1,
+...)` for "has the mean", and a donor is a member that has the mean.
 
 The agreement is a state machine: `handle` gives it events, and performs its effects. It sends two
 kinds of notes. `GroupTerms` says which members the sender hears from and approves. `SumState` (a
@@ -50,6 +50,9 @@ from daemon.averaging.layout import Layout
 from daemon.averaging.partners import LINKING_S, Partners
 from daemon.averaging.request import AverageFailed, Request
 from daemon.averaging.used_key import UsedKey
+from daemon.job.exchange.sums import events
+from daemon.job.exchange.sums.agreement import Agreement
+from daemon.job.exchange.sums.members import Member
 from daemon.job.state.approved_members import ApprovedMembers
 from daemon.job.state.average_notes import (
     MAX_NAMED,
@@ -61,9 +64,6 @@ from daemon.job.state.average_notes import (
     Named,
 )
 from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
-from daemon.job.sums import events
-from daemon.job.sums.agreement import Agreement
-from daemon.job.sums.members import Member
 
 
 def digest(value: object) -> str:

@@ -20,8 +20,8 @@ from daemon.job.bases.directory import BaseDirectory
 from daemon.job.bases.job_base import JobBase
 from daemon.job.best.candidate_files import STREAM as CANDIDATE
 from daemon.job.dispatcher import Dispatcher
-from daemon.job.exchange.line_rates import PLANNING
 from daemon.job.exchange.mixing_graph import topology_of
+from daemon.job.exchange.plans.line_rates import PLANNING
 from daemon.job.life import State, Status
 from daemon.job.monitors.absences import watch_absences
 from daemon.job.monitors.early_end import EarlyEnd

@@ -4,7 +4,7 @@ Theory of operation. All members have the joint weights z. The reference r is z 
 lookahead. All members compute r alike, so it need not be sent.
 A member with the model x and the remainder e sends a compressed change q ≈ x + e − r. Then:
 - e ← x + e − r − q
-- x, z ← r + mean q, where that mean is compressed too (`learner.exchange.reducer`)
+- x, z ← r + mean q, where that mean is compressed too (`learner.exchange.sliced.reducer`)
 
 So what compression has left out is sent later (error feedback), and each script has the joint
 model. `scaffold` also compresses its tracker, and uses it as `learner.algorithms.scaffold`
@@ -56,7 +56,8 @@ from learner.training.local_training import CORRECTION_DTYPE
 T = TypeVar("T")
 # The name of the joint weights z in the algorithm's memory, float32 [1, w].
 START = "start"
-# The mean tracker of the last sliced exchange, bfloat16 [1, w] (`learner.exchange.tracker_code`).
+# The mean tracker of the last sliced exchange, bfloat16 [1, w]
+# (`learner.exchange.sliced.tracker_code`).
 LAST_TRACKER = "last_tracker"
 # The entries of `scaffold`'s memory that may differ between the members. The rest must be the same
 # at all of them. `learner.algorithms.scaffold` lists all entries.

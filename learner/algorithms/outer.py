@@ -45,8 +45,8 @@ class GossipNesterov(Algorithm):
         """Replace this peer's momentum by the mean momentum of all members.
 
         This is called after each round with secure aggregation, where a momentum of the peer's own
-        could reveal its updates (`learner.sums.exchange.HasOwnMomentum`). `before` is the model and
-        `memory` is the algorithm's state, both from the start of the round.
+        could reveal its updates (`learner.exchange.sums.exchange.HasOwnMomentum`). `before` is the
+        model and `memory` is the algorithm's state, both from the start of the round.
 
         Nothing is sent for this, because the mean momentum follows from the move of the model. Let
         m be the mean momentum before the round, m' the one after it, and Δ the mean outer gradient.

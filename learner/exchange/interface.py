@@ -1,7 +1,7 @@
 """The interface by which a learner exchanges models with other peers.
 
 There are two implementations. `peer.GossipExchange` mixes the partners' messages.
-`learner.sums.exchange.SumExchange` uses secure aggregation, and gets only their sum.
+`learner.exchange.sums.exchange.SumExchange` uses secure aggregation, and gets only their sum.
 
 The daemon's command `RunLocal` calls `forget`, `begin_round`, `snapshot` and `hand_over`, and `Mix`
 calls `apply`. The exchange also decides which model the other commands see (`serving`), and which

@@ -26,7 +26,9 @@ from learner.algorithms.scaffold import Scaffold, use_damping
 from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
 from learner.exchange.codecs import is_finite
-from learner.exchange.copies import Copies
+from learner.exchange.copies.neighbour_copies import NeighbourCopies
+from learner.exchange.copies.top_k_copies import Copies
+from learner.exchange.gossip.plain import PlainGossip
 from learner.exchange.interface import (
     NO_PAYLOAD,
     Answer,
@@ -35,11 +37,9 @@ from learner.exchange.interface import (
     Completed,
     WeightedMessage,
 )
-from learner.exchange.joint_model import JointModel
 from learner.exchange.mixing import Sent, offered
-from learner.exchange.neighbour_copies import NeighbourCopies
-from learner.exchange.plain import PlainGossip
-from learner.exchange.sliced import SlicedExchange
+from learner.exchange.sliced.joint_model import JointModel
+from learner.exchange.sliced.member import SlicedExchange
 from learner.exchange.wire_format import split
 from learner.job.forms import CopyForm, Form, MinusOwnEarlier, Whole
 from learner.model.fragments import take_to_cpu

@@ -73,7 +73,7 @@ def may_have_plan(job: Job) -> bool:
 
 def may_plan_turns(job: Job) -> bool:
     """Whether a job names a plan, or gossipd may have given it one (`learner.job.defaults`). That
-    includes the plan of secure sums (`daemon.job.sums.planner`)."""
+    includes the plan of secure sums (`daemon.job.exchange.sums.planner`)."""
     is_possible = job.plan.is_named or (job.trains_script and not job.training.delay)
     return is_possible and not why_no_plan(job)
 

@@ -15,7 +15,7 @@ from functools import cached_property
 from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm
 from learner.algorithms.scaffold import damping_of
-from learner.exchange.copies import Copies
+from learner.exchange.copies.top_k_copies import Copies
 from learner.exchange.interface import NO_PAYLOAD, Completed
 from learner.exchange.peer import GossipExchange
 from learner.job import damping

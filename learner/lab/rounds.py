@@ -31,7 +31,7 @@ from learner.algorithms.base import Algorithm
 from learner.algorithms.finishing import finish
 from learner.algorithms.scaffold import Scaffold, damping_of, use_damping
 from learner.data.dataset import Dataset
-from learner.exchange.top_k import NO_PLACES, Copy, TopK
+from learner.exchange.copies.top_k import NO_PLACES, Copy, TopK
 from learner.exchange.wire_format import WireFormat
 from learner.job import damping
 from learner.job.merging import EQUAL, MAX_PASSES, merging_job, robust_exchanges

@@ -1,4 +1,4 @@
-"""Simulates secure aggregation, with a real masked sum in each round (`learner.sums`).
+"""Simulates secure aggregation, with a real masked sum in each round (`learner.exchange.sums`).
 
 Rules kept here, as on a real network:
 - a sum needs `training.min_peers` members;
@@ -22,6 +22,10 @@ from torch import Tensor
 from learner.algorithms import round_of
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
+from learner.exchange.sums.exchange import HasOwnMomentum
+from learner.exchange.sums.masked_sum import SumFailed, Update, add_mean, add_shares
+from learner.exchange.sums.repeats import why_repeated
+from learner.exchange.sums.values import JointValues
 from learner.job import secure_sums
 from learner.job.secure_sums import KEY
 from learner.job.settings import Job
@@ -29,10 +33,6 @@ from learner.lab.conditions import Conditions
 from learner.lab.liars import Liars
 from learner.lab.rounds import Lockstep
 from learner.lab.weights import Weights
-from learner.sums.exchange import HasOwnMomentum
-from learner.sums.masked_sum import SumFailed, Update, add_mean, add_shares
-from learner.sums.repeats import why_repeated
-from learner.sums.values import JointValues
 from learner.training.device import CPU
 
 

@@ -2,8 +2,8 @@
 
 Each pair of members agrees on a secret by X25519, and derives a stream of random bytes from it:
 their mask. One of the two adds the mask to its values, and the other subtracts it. So all masks
-cancel in the sum over all members. This serves for updates (`learner.sums`) and for a study's
-totals (`gossipd_study.totals`).
+cancel in the sum over all members. This serves for updates (`learner.exchange.sums`) and for a
+study's totals (`gossipd_study.totals`).
 """
 
 from __future__ import annotations

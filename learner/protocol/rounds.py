@@ -4,7 +4,7 @@ RunLocal returns this peer's message, usually its model, and Mix follows the exc
 
 With a plan, a message may have only the changes to a reference. Replies name two kinds of these:
 - `reference_digest` identifies the *joint state*, from which a reference follows; '' without one.
-  It is the joint model and the algorithm's state (`learner.exchange.joint_state`);
+  It is the joint model and the algorithm's state (`learner.exchange.sliced.joint_state`);
 - `copy_names` has a checksum of each copy of a sender's model that the learner keeps, by sender.
 """
 

@@ -1,4 +1,5 @@
-"""The commands of secure aggregation, and their replies. `learner.sums.masked_sum` has the theory.
+"""The commands of secure aggregation, and their replies. `learner.exchange.sums.masked_sum` has the
+theory.
 
 A round begins with RunLocal, which takes its steps. Then come OfferSum, Mask, AddShares and
 OpenSum. A final Mix with `counts=True` makes the sum the joint model.

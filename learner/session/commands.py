@@ -31,11 +31,12 @@ from learner.attacks.live_attacker import Attacker, training_data
 from learner.data.dataset import Dataset
 from learner.data.held_out.records import Records
 from learner.errors import LearnerError
-from learner.exchange.copies import Copies
-from learner.exchange.influence import Influence
+from learner.exchange.copies.top_k_copies import Copies
+from learner.exchange.gossip.influence import Influence
+from learner.exchange.gossip.merging import Merging
 from learner.exchange.interface import NO_PAYLOAD, Answer, Exchange
-from learner.exchange.merging import Merging
 from learner.exchange.peer import GossipExchange
+from learner.exchange.sums.exchange import SumExchange
 from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
@@ -59,7 +60,6 @@ from learner.session.held_out import RunData
 from learner.session.joining import Joining
 from learner.session.local_model import LocalModel, accuracy_and_loss, take_steps
 from learner.session.pauses import Pause, Pauses
-from learner.sums.exchange import SumExchange
 from learner.training import assembly
 from learner.training.device import missing_gpu
 from learner.training.leaks import Leaks

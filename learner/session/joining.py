@@ -16,7 +16,7 @@ from torch import Tensor
 from learner.aggregation.mean import finite_rows
 from learner.aggregation.rules import average_of
 from learner.errors import LearnerError
-from learner.exchange.copies import Copies
+from learner.exchange.copies.top_k_copies import Copies
 from learner.exchange.wire_format import inbox_view, split
 from learner.job.settings import Robust
 from learner.model import fragments

@@ -1,8 +1,8 @@
 """The sliced exchange, by which owners keep one joint model with compressed messages. Without I/O.
 
-Start reading at `history`, and then at `machine`. Daemons (`daemon.job.exchange.slice_driver`) and
-the laboratory (`learner.lab.histories`) drive the same machine. `learner.exchange.sliced` has the
-arithmetic.
+Start reading at `history`, and then at `machine`. Daemons (`daemon.job.exchange.sliced.driver`) and
+the laboratory (`learner.lab.histories`) drive the same machine. `learner.exchange.sliced.member`
+has the arithmetic.
 
 Theory of operation. The model is cut into *slices*, and each slice has one *reducer*. After a turn,
 each member sends each reducer its compressed *change* of that slice. The reducer alone decides who

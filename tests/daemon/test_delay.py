@@ -8,8 +8,8 @@ import pytest
 import torch
 import trio
 
-from daemon.job.exchange.gathering import Gathering
-from daemon.job.exchange.rounds import RoundExchange
+from daemon.job.exchange.gossip.gathering import Gathering
+from daemon.job.exchange.gossip.rounds import RoundExchange
 from daemon.job.posting.older_peers import unknown_to
 from daemon.job.processes.learner_process import LearnerFailed
 from learner.data.dataset import load

@@ -8,8 +8,8 @@ import networkx
 import pytest
 import trio
 
-from daemon.job.exchange.planner import Planner
-from daemon.job.exchange.slice_turns import SlicedTurns
+from daemon.job.exchange.plans.planner import Planner
+from daemon.job.exchange.sliced.turns import SlicedTurns
 from daemon.job.state.messages import Announce, Conditions, InHistory, TrainState
 from learner.protocol.messages import Working
 from learner.protocol.slices import TakeJointState
@@ -385,7 +385,7 @@ async def test_no_history_is_founded_again_with_a_partner_that_has_fallen_silent
     def from_second_turn(terms, states, *, me, **options):
         return None if states[me].round == 1 else first_head(terms, states, me=me, **options)
 
-    monkeypatch.setattr("daemon.job.exchange.planner.first_head", from_second_turn)
+    monkeypatch.setattr("daemon.job.exchange.plans.planner.first_head", from_second_turn)
     monkeypatch.setattr(Planner, "_contribute", found_beside_silence)
     network = Network(lines_of("ab"), rounds=21, plan={"bits": 4.0, "rounds": 4})
     silent = network.owners[1]

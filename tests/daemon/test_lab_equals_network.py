@@ -182,7 +182,7 @@ async def test_masked_sums_of_whole_batches_give_the_same_models(
     """Daemons draw secret batches, so only whole ones can be compared. Their order changes the last
     bits, which a rounding to bfloat16 would magnify. So would the remainders of small tensors: the
     mean tracker of a dead unit is then noise, whose sign restarts its momentum."""
-    monkeypatch.setattr("learner.sums.words.MAX_SMALL_VALUES", 3)
+    monkeypatch.setattr("learner.exchange.sums.words.MAX_SMALL_VALUES", 3)
     monkeypatch.setattr("learner.training.local_training.CORRECTION_DTYPE", torch.float32)
     job = job_of(algorithm, topology="complete", wire=wire)
     job = dataclasses.replace(

@@ -7,7 +7,7 @@ import pytest
 import torch
 import trio
 
-from daemon.job.exchange import gathering
+from daemon.job.exchange.gossip import gathering
 from daemon.job.state import trust as trust_module
 from daemon.job.state.messages import NOTES, Announce
 from learner.job.settings import Gossip, Partition, Robust

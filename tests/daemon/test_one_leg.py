@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 import trio
 
-from daemon.job.exchange import rounds
+from daemon.job.exchange.gossip import rounds
 from learner.job.settings import Gossip, Model, Partition
 from tests.daemon.test_session import distance, linked, training
 from tests.daemon.test_slow_lines import rows_of

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import gossipd
-from daemon.job.exchange import planner
+from daemon.job.exchange.plans import planner
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state import waiting
 from daemon.job.state.messages import Conditions, InHistory, TrainState

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import gossipd
-from daemon.job.exchange.slice_transfers import Transfers
+from daemon.job.exchange.sliced.transfers import Transfers
 from daemon.job.monitors import evaluator
 from learner.protocol.messages import HARMS
 from overlay.machine.reach import Reach

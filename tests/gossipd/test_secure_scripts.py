@@ -8,11 +8,11 @@ from torch import nn
 import gossipd
 from gossipd import flower
 from gossipd.script.protocol import Refused
+from learner.exchange.sums import masked_sum
+from learner.exchange.sums.masked_sum import Update
+from learner.exchange.sums.words import Words
 from learner.protocol import sums
 from learner.protocol.messages import AwaitScript, Failed, Mix, RunLocal, SaveCheckpoint, Snapshot
-from learner.sums import masked_sum
-from learner.sums.masked_sum import Update
-from learner.sums.words import Words
 from tests.gossipd.conftest import LearnerThread
 from tests.gossipd.test_flower import Client, Unfitted
 

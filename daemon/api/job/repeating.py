@@ -7,7 +7,7 @@ the others, `study.expected`. `experiment.number` is 0 unless the job is of a sc
 Rules kept here:
 - a repeat gets another seed. With the same seed, its secure sums would have nearly the same updates
   as the last run's, but perhaps other members. The difference could reveal an update, so each peer
-  would refuse them (`learner.sums.repeats`);
+  would refuse them (`learner.exchange.sums.repeats`);
 - the new seed makes a repeat a new training, even if it continues from the last model, so the
   owners are asked once for approval;
 - `training.min_peers` is lowered to the number of remaining sites, but a job for several sites is

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from daemon.job.exchange.idle_peers import newest_lag
+from daemon.job.exchange.gossip.idle_peers import newest_lag
 from daemon.job.exchange.inbox import Gathered
 from daemon.job.exchange.interface import Trained
 from daemon.job.monitors.monitor import Meter

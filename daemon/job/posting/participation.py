@@ -29,7 +29,7 @@ class JobEntry:
 
     - `number`: the index of its part of a shared data set; −1 if it has none.
     - `restarts`: how often the member has restarted in this job. Some algorithms keep a sum over
-      all peers, which must begin anew then (see `epoch` in `exchange.rounds`).
+      all peers, which must begin anew then (see `epoch` in `exchange.gossip.rounds`).
     """
 
     number: int = -1

@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 # The classes are given by import path, so that a daemon imports only the exchanges that its jobs
 # use. The keys are the values of the setting `training.mode`.
 EXCHANGES = {
-    "sync": "daemon.job.exchange.rounds:RoundExchange",
-    "async": "daemon.job.exchange.async_rounds:AsyncExchange",
+    "sync": "daemon.job.exchange.gossip.rounds:RoundExchange",
+    "async": "daemon.job.exchange.async_gossip.rounds:AsyncExchange",
 }
-SECURE_EXCHANGE = "daemon.job.sums.exchange:SumExchange"
+SECURE_EXCHANGE = "daemon.job.exchange.sums.exchange:SumExchange"
 
 _class_named = functools.cache(pkgutil.resolve_name)
 

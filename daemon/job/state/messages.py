@@ -287,7 +287,7 @@ class Announce(Packed, frozen=True, tag="round"):
       (`exchange.line_speeds`).
     - `lag`: how many of the last rounds added no training step to the message; 0 unless the sender
       is idle (`learner.job.lags`).
-    - `form`: how the message is encoded, in a job with a plan (`exchange.planner`).
+    - `form`: how the message is encoded, in a job with a plan (`exchange.plans.planner`).
     - `optimizer`, `damping`, `rate_share`, `distance`: how a sender of 0.7.0 scales its learning
       rate. They are not read. With these defaults, such a partner leaves its rate alone.
     - `change_damping`: the sender's damping (`learner.job.damping`).
@@ -348,7 +348,7 @@ class Receipt(Packed, frozen=True, tag="receipt"):
 
 class Conditions(Packed, frozen=True, tag="conditions"):
     """The sender's measurements and state, from which the peers compute the plan for exchange
-    number `round` (`exchange.planner`). Since PLANS_SINCE.
+    number `round` (`exchange.plans.planner`). Since PLANS_SINCE.
 
     - `span`: how many rounds the sender's turn covers.
     - `overlap`: how many steps the sender will take during the exchange.

@@ -57,7 +57,8 @@ class Features:
 
 @dataclass(slots=True)
 class Sums:
-    """What a peer knows of the masked sums of a run (`daemon.job.sums`). Members are ids."""
+    """What a peer knows of the masked sums of a run (`daemon.job.exchange.sums`). Members are
+    ids."""
 
     group: tuple[str, ...] = ()  # the members of the last complete sum, including this peer
     # How many members of `group` counted towards the smallest group.

@@ -1,4 +1,4 @@
-"""The notes with which members agree on a sum group (`daemon.job.sums.agreement`).
+"""The notes with which members agree on a sum group (`daemon.job.exchange.sums.agreement`).
 
 The masks cancel only in the sum of the whole group, so all members must agree on exactly who is in
 it.
@@ -62,8 +62,9 @@ class Ready(Packed, frozen=True):
       the member's own gradient in them. So it has only two decimals.
     - `max_span`: the most rounds that the member's turns may have.
     - `steps_s`, `sum_s`: its usual times for a round's steps and for a sum; 0 if they are unknown,
-      or the run has no plan (`daemon.job.sums.planner`).
-    - `tensor_exponents`: the same as `exponents` for each large tensor (`learner.sums.words`).
+      or the run has no plan (`daemon.job.exchange.sums.planner`).
+    - `tensor_exponents`: the same as `exponents` for each large tensor
+      (`learner.exchange.sums.words`).
     """
 
     key: bytes

@@ -22,6 +22,7 @@ from daemon.job.exchange.downloads import Donation, ModelDownloads
 from daemon.job.exchange.edges import ASK
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, STREAM
 from daemon.job.exchange.interface import Exchange, Setup
+from daemon.job.exchange.sums.transfers import SHARE
 from daemon.job.merging.exchange import STREAM as MERGE
 from daemon.job.merging.exchange import MergeExchange
 from daemon.job.merging.merge import MergeAtEnd
@@ -45,7 +46,6 @@ from daemon.job.scripts.optimizers import OptimizerCheck
 from daemon.job.scripts.owners import RunOwners
 from daemon.job.scripts.untrained import UntrainedCheck
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.sums.transfers import SHARE
 from daemon.job.training.bootstrap import (
     TENSORS,
     model_fragments,

@@ -24,10 +24,10 @@ import numpy as np
 from gossipd_study.answer.study_evaluation import CROSS_VALIDATION
 from gossipd_study.statistics.computation import Computation, Group
 from learner.data.dataset import Dataset
+from learner.exchange.sums.repeats import why_repeated
 from learner.job.round_length import Length, round_length
 from learner.job.settings import Gossip, Job
 from learner.metadata.totals import why_none_left_out
-from learner.sums.repeats import why_repeated
 
 FOLDS = 5
 # The algorithms whose round is local steps and then a mean, so that fewer, longer rounds will do.

@@ -13,8 +13,8 @@ from daemon.api.average import serve
 from daemon.control.access import NotAdmitted
 from daemon.control.auditing import Auditor
 from daemon.control.responses import reply
+from learner.exchange.sums import means
 from learner.protocol.shared_memory import Pool
-from learner.sums import means
 
 
 def with_arithmetic(peer):

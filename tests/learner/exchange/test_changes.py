@@ -5,7 +5,7 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from learner.exchange.changes import PER_MAGNITUDE, Signs
+from learner.exchange.copies.changes import PER_MAGNITUDE, Signs
 
 pytestmark = pytest.mark.quick
 

@@ -3,7 +3,7 @@
 import numpy
 import pytest
 
-from learner.exchange.stripes import HEADER, MAX_STRIDE, Stripe, StripeCode
+from learner.exchange.copies.stripes import HEADER, MAX_STRIDE, Stripe, StripeCode
 from learner.kernels.blocks import Blocks
 
 pytestmark = pytest.mark.quick

@@ -3,8 +3,8 @@
 import pytest
 import torch
 
-from learner.exchange.changes import BLOCK
-from learner.exchange.top_k import OLD_STEP, Copy, TopK
+from learner.exchange.copies.changes import BLOCK
+from learner.exchange.copies.top_k import OLD_STEP, Copy, TopK
 
 VALUES, EXACT, SENT = 3 * BLOCK + 100, 10, 1000
 

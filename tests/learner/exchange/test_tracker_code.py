@@ -4,7 +4,7 @@ import torch
 
 from learner.exchange.level_code import LevelCode
 from learner.exchange.planned_messages import by_block
-from learner.exchange.tracker_code import compress
+from learner.exchange.sliced.tracker_code import compress
 from learner.kernels.blocks import Blocks
 from tests.learner.exchange.test_level_code import error, noise
 

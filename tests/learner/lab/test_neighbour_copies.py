@@ -5,8 +5,8 @@ import dataclasses
 import pytest
 import torch
 
+from learner.exchange.copies.stripes import HEADER
 from learner.exchange.interface import Arrival
-from learner.exchange.stripes import HEADER
 from learner.job.forms import ChangesOfCopy, MixingRow
 from learner.lab import build
 from learner.protocol.rounds import Encode, Mix

@@ -7,9 +7,10 @@ import torch
 
 from learner.algorithms.joint import START
 from learner.errors import LearnerError
-from learner.exchange import reducer, sliced
-from learner.exchange.joint_model import REMAINDER, JointModel
 from learner.exchange.peer import GossipExchange
+from learner.exchange.sliced import member as sliced
+from learner.exchange.sliced import reducer
+from learner.exchange.sliced.joint_model import REMAINDER, JointModel
 from learner.job.forms import ChangesOfCopy, MixingRow
 from learner.job.plans import Turn
 from learner.kernels import blocks

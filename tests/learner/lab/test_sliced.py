@@ -5,8 +5,8 @@ import numpy
 import pytest
 import torch
 
-from learner.exchange.joint_model import REMAINDER
-from learner.exchange.slice_code import _Encoded
+from learner.exchange.sliced.joint_model import REMAINDER
+from learner.exchange.sliced.slice_code import _Encoded
 from learner.lab import build
 from learner.protocol.rounds import Contribution, Mix
 from learner.protocol.slices import (

@@ -65,7 +65,9 @@ def groups_of(job, **conditions):
 def test_the_sums_give_the_unmasked_mean_but_for_their_words(
     secure, changes, wire, least, most, monkeypatch
 ):
-    monkeypatch.setattr("learner.sums.words.MAX_SMALL_VALUES", 3)  # so that some tensors are large
+    monkeypatch.setattr(
+        "learner.exchange.sums.words.MAX_SMALL_VALUES", 3
+    )  # so that some tensors are large
     job = secure(**changes)
     peers, plain = build(with_wire(job, wire)), build(unmasked(job))
     for _ in range(job.training.rounds):

@@ -4,7 +4,7 @@ import random
 from contextlib import AsyncExitStack
 
 from cli.peer import relay as relay_command
-from daemon.job.exchange.links_to_all import OVERDUE_S
+from daemon.job.exchange.plans.links_to_all import OVERDUE_S
 from learner.job.plans import MAX_OWNERS
 from overlay.addresses import NOWHERE
 from overlay.runtime import open_overlay

@@ -18,8 +18,8 @@ from pathlib import Path
 import trio
 
 from cli.gossipd import main
+from daemon.job.exchange.sums.agreement import Agreement
 from daemon.job.processes import learner_process
-from daemon.job.sums.agreement import Agreement
 from learner.protocol import sums
 from overlay.identity.certificates import read_chain
 from overlay.runtime import Overlay

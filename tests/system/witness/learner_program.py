@@ -14,8 +14,8 @@ from tests.system.witness.records import Record, read_orders
 
 
 def patch() -> None:
-    from learner.sums import masked_sum
-    from learner.sums.exchange import SumExchange
+    from learner.exchange.sums import masked_sum
+    from learner.exchange.sums.exchange import SumExchange
 
     record, orders, streams = Record(), read_orders(), masked_sum._streams
     hand_over, mask, apply = SumExchange.hand_over, SumExchange._mask, SumExchange.apply

@@ -5,8 +5,8 @@ import dataclasses
 import pytest
 import torch
 
+from daemon.job.exchange.async_gossip.older_pairs import MAX_DELTAS, MODEL_TO_AVERAGE
 from daemon.job.exchange.interface import Trained
-from daemon.job.exchange.older_pairs import MAX_DELTAS, MODEL_TO_AVERAGE
 from daemon.job.state.messages import Paired
 from learner.job.settings import Algorithm, Gossip, Partition, Training
 from overlay.transfer.data_link import FetchFailed

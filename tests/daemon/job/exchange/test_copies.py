@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from daemon.job.exchange.copies import Copies
+from daemon.job.exchange.gossip.copies import Copies
 from daemon.job.exchange.inbox import Received, Unfit
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.state.trust import LAYOUT, SIZE

@@ -8,9 +8,9 @@ import dataclasses
 import pytest
 import torch
 
+from learner.exchange.gossip.plain import with_difference
 from learner.exchange.interface import Average
 from learner.exchange.mixing import Difference
-from learner.exchange.plain import with_difference
 from learner.job.forms import MixingRow, Whole, WholeForCopy
 from learner.job.lags import Lags
 from learner.job.reading import job_from_table

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from daemon.job.exchange.line_speeds import KEPT_MEASUREMENTS, LineSpeeds, line_time_s
+from daemon.job.exchange.gossip.line_speeds import KEPT_MEASUREMENTS, LineSpeeds, line_time_s
 from daemon.job.state.messages import MIX, Announce
 from daemon.job.state.waiting import Transfer
 

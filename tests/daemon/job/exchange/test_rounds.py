@@ -8,11 +8,11 @@ import trio
 
 from daemon.events import EventLog
 from daemon.job.exchange.edges import ANSWER, ASK
-from daemon.job.exchange.gathering import LATE_ROUNDS
+from daemon.job.exchange.gossip.gathering import LATE_ROUNDS
+from daemon.job.exchange.gossip.rounds import RoundExchange
+from daemon.job.exchange.gossip.slow_connections import RETRY_ROUNDS
 from daemon.job.exchange.interface import Averaged, Setup, Trained
 from daemon.job.exchange.outbox import Outgoing
-from daemon.job.exchange.rounds import RoundExchange
-from daemon.job.exchange.slow_connections import RETRY_ROUNDS
 from daemon.job.life import State, Status
 from daemon.job.state.local_peer import LocalPeer, ReservedSteps
 from daemon.job.state.messages import MIX, NOTES, SLOW, Announce, Passed, Receipt, TrainState
@@ -342,7 +342,7 @@ async def test_only_large_messages_are_confirmed_and_not_to_older_peers(opened, 
     async with opened(0) as rounds:
         rounds.local.overlay.version_of = lambda peer: 21 if peer == PEERS[0] else 22
         await rounds.play()
-        monkeypatch.setattr("daemon.job.exchange.rounds.RECEIPT_BYTES", 4 * VALUES)
+        monkeypatch.setattr("daemon.job.exchange.gossip.rounds.RECEIPT_BYTES", 4 * VALUES)
         await rounds.play()
         receipts = [told for told in rounds.local.told if isinstance(told[1], Receipt)]
         assert receipts == [(peer, Receipt(RUN, 2)) for peer in "bcd"]

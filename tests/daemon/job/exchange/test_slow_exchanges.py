@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from daemon.job.exchange.edges import ASK
+from daemon.job.exchange.gossip.rounds import RoundExchange
+from daemon.job.exchange.gossip.slow_exchanges import EXCHANGE_ROUNDS
 from daemon.job.exchange.interface import Setup
-from daemon.job.exchange.rounds import RoundExchange
-from daemon.job.exchange.slow_exchanges import EXCHANGE_ROUNDS
 from daemon.job.state.messages import MIX, SLOW, Announce, Have, TrainState
 from learner.job.settings import Gossip, Job, Robust
 from learner.protocol.messages import Met

@@ -9,14 +9,14 @@ import pytest
 import trio
 
 import daemon
-from daemon.job.exchange.async_rounds import AsyncExchange
-from daemon.job.exchange.line_rates import PLANNING
-from daemon.job.exchange.rounds import RoundExchange
+from daemon.job.exchange.async_gossip.rounds import AsyncExchange
+from daemon.job.exchange.gossip.rounds import RoundExchange
+from daemon.job.exchange.plans.line_rates import PLANNING
+from daemon.job.exchange.sums.exchange import SumExchange
 from daemon.job.state import messages, topics
 from daemon.job.state.gate import ANY_JOB, AllowedMessages, Gate
 from daemon.job.state.messages import Announce, MergeStep, Notice, Proof
 from daemon.job.state.sum_notes import GroupTerms, SumState
-from daemon.job.sums.exchange import SumExchange
 from gossipd_study.totals.exchange import WAYS as OF_TOTALS
 from overlay.transfer.data_link import FetchFailed
 from tests.daemon.job.training.test_joint_model import members, secure

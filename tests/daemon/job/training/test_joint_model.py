@@ -9,8 +9,8 @@ import torch
 import trio
 
 from daemon.control.errors import RpcError
+from daemon.job.exchange.sums.exchange import SumExchange
 from daemon.job.processes.learner_process import LearnerDied
-from daemon.job.sums.exchange import SumExchange
 from daemon.job.training import first_weights
 from gossipd_study.results.comparison.figures import ALONE
 from gossipd_study.results.comparison.models import compared

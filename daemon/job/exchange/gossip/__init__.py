@@ -1,0 +1,4 @@
+"""Exchanges models with neighbours in a sync job, in which they wait for each other.
+
+Start reading at `rounds`.
+"""

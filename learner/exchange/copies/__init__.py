@@ -1,0 +1,1 @@
+"""Sends neighbours only compressed changes, which they add to their copies of this peer's model."""

@@ -1,0 +1,4 @@
+"""Mixes whole messages with those of neighbours.
+
+Start reading at `plain`.
+"""

@@ -1,0 +1,4 @@
+"""The arithmetic of the sliced exchange (`learner.slices`), which keeps one joint model.
+
+Start reading at `member`.
+"""
