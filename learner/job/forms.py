@@ -41,12 +41,8 @@ class MinusOwnEarlier(_Form, frozen=True):
     sender is idle, and the other weights of the `MixingRow` sum to 1 without this one."""
 
 
-class Unweighted(_Form, frozen=True):
-    """A vector to add to the model, from an async exchange with a peer of an early release."""
-
-
 CopyForm = WholeForCopy | ChangesOfCopy
-Form = Whole | TopKChanges | CopyForm | MinusOwnEarlier | Unweighted
+Form = Whole | TopKChanges | CopyForm | MinusOwnEarlier
 
 
 # A daemon announces its message's form as a text: OF_COPY and a name, or ''.

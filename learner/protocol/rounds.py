@@ -17,7 +17,7 @@ from typing import Any
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
 from learner.job.damping import UNKNOWN
-from learner.job.forms import Form, MixingRow, Unweighted, Whole
+from learner.job.forms import Form, MixingRow, Whole
 from learner.job.plans import UNPLANNED, Turn
 from learner.protocol.shared_memory import Payload
 from learner.protocol.slices import EntryLayout
@@ -168,21 +168,16 @@ class Mix:
         messages: Mapping[str, Payload],
         *,
         me: str,
-        unweighted: Sequence[Payload] = (),
         **fields: Any,
     ) -> tuple[Mix, list[Payload]]:
-        """Return the command that mixes `messages` with the weights in `row`, and its payload.
-
-        `unweighted` has vectors from peers of early releases, which are added to the model.
-        """
+        """Return the command that mixes `messages` with the weights in `row`, and its payload."""
         others = [
             Contribution(sender, row.weights[sender], row.form_of(sender), memoryview(data).nbytes)
             for sender, data in messages.items()
         ]
-        others += [Contribution("", 1.0, Unweighted()) for _ in unweighted]
         earlier = [row.earlier[sender] for sender in messages if sender in row.earlier]
         own = Contribution(me, row.own_weight, row.own_form)
-        return cls(round, own, tuple(others), **fields), [*messages.values(), *unweighted, *earlier]
+        return cls(round, own, tuple(others), **fields), [*messages.values(), *earlier]
 
 
 @dataclass(frozen=True, slots=True)

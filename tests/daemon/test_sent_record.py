@@ -57,7 +57,7 @@ async def test_figures_in_messages_are_on_record_at_their_author_only(peers, sma
 def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     """A new one needs this decision, and a line in docs/protection/privacy.md."""
     recorded = {"JobOffer", "Shared", "MergeStep", "Notice"}
-    others = {"JobState", "JobRequest", "TrainState", "Announce", "Passed", "Have", "Paired"}
+    others = {"JobState", "JobRequest", "TrainState", "Announce", "Passed", "Have"}
     others.add("Conditions")  # times, and checksums of models that its receivers get anyway
     others.add("InHistory")  # such checksums too, and the members that its sender has blocked
     names = {note.__name__ for note in typing.get_args(messages.Note)}

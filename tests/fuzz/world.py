@@ -21,7 +21,6 @@ from daemon.job.state.messages import (
     JobOffer,
     JobRequest,
     JobState,
-    Paired,
     Passed,
     Proof,
     Receipt,
@@ -172,7 +171,7 @@ class World:
             TrainState("1-d1", "training", 1, "layout", "in words", 100),
             Announce("1-d1", 1, "mix", 1), Passed("1-d1", 1, True), Have("1-d1", 1),
             Receipt("1-d1", 1),
-            Paired("1-d1", 1), GroupTerms("1-d1", 1, ("a", "b", "c"), ("a", "b"), ("c",), 3, 3),
+            GroupTerms("1-d1", 1, ("a", "b", "c"), ("a", "b"), ("c",), 3, 3),
             SumState("1-d1", Joint(1, 0, "d"), True, Ready(bytes(32), 1.0, (-3, 0)), "m", "g"),
         ]  # fmt: skip
 

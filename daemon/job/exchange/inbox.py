@@ -138,8 +138,6 @@ class Gathered:
     exchange_s: float = 0.0  # duration of an exchange that the round did not wait for
     # In an async job: the age of each own message in `row.earlier`, in this peer's rounds.
     ages: Mapping[str, int] = field(default_factory=dict)
-    # Vectors to add to the model, from pairwise averaging with older peers (`older_pairs`).
-    unweighted_deltas: tuple[Buffer, ...] = ()
     # The neighbours of whose models the learner has to keep copies (`copies`).
     copies: tuple[str, ...] = ()
     exchanged: tuple[str, ...] = ()  # peers whose background exchanges were just added
@@ -159,7 +157,7 @@ class Gathered:
     @property
     def models(self) -> int:
         """How many models of other peers the round mixes in."""
-        sources = self.received, self.unweighted_deltas, self.exchanged, self.summed
+        sources = self.received, self.exchanged, self.summed
         return sum(map(len, sources))
 
     def without_messages(self) -> Gathered:
@@ -172,7 +170,6 @@ class Gathered:
             received=received,
             entry=self.entry and replace(self.entry, judged_changes=()),
             row=replace(self.row, earlier={}),
-            unweighted_deltas=(bytearray(),) * len(self.unweighted_deltas),
         )
 
 

@@ -294,7 +294,6 @@ class Rounds:
             gathered.row,
             {peer: message.vectors for peer, message in gathered.received.items()},
             me=self._local.overlay.my_id,
-            unweighted=gathered.unweighted_deltas,
             copies=gathered.copies,
             counts=gathered.counts,
             # Alone means that no model has arrived, although this peer trains with others.

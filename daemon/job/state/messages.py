@@ -444,17 +444,6 @@ class Have(Packed, frozen=True, tag="have"):
             raise ValueError("out of range")
 
 
-class Paired(Packed, frozen=True, tag="paired"):
-    """The sender moved its model towards the receiver's in its round `round`. The receiver can now
-    fetch the opposite move for its own model. Only protocol versions 12 and 13 send it."""
-
-    run: str
-    round: int
-
-    def __post_init__(self) -> None:
-        _check_round(self.run, self.round)
-
-
 class MergeStep(Packed, frozen=True, tag="merge"):
     """Announces that the sender's model for exchange number `step` of the merge
     (`daemon.job.merging`) can be fetched. Since MERGES_SINCE.
@@ -604,7 +593,6 @@ Note = (
     | Conditions
     | InHistory
     | Have
-    | Paired
     | Shared
     | Notice
     | MergeStep

@@ -23,7 +23,7 @@ from learner.exchange.interface import Arrival, Average
 from learner.exchange.mixing import Difference, Mixer, Sent, as_if_current, with_step
 from learner.exchange.wire_format import WireFormat
 from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT
-from learner.job.forms import MinusOwnEarlier, Unweighted
+from learner.job.forms import MinusOwnEarlier
 from learner.protocol.channel import Buffer, Received
 from learner.protocol.rounds import Meet, Mix, RunLocal
 from learner.protocol.shared_memory import Pool
@@ -74,19 +74,14 @@ class PlainGossip:
 
         A message of the form `MinusOwnEarlier` lacks this peer's newest steps, so only its
         difference to an earlier own message counts. In a sync job, its sender is idle, and that
-        difference is added outside the weights that sum to 1. So is an `Unweighted` vector, which
-        async peers of early releases send.
+        difference is added outside the weights that sum to 1.
         """
         not_additive = self._layout.not_additive  # ranges without differences, as for BatchNorm
         received = {}
         differences = {}
-        unweighted = []
         for other in others:
             message = self._read(other.payload)
             match other.form:
-                case Unweighted():
-                    unweighted.append(message)
-                    continue
                 case MinusOwnEarlier() if self._is_async:  # average with message + own − mine
                     mine = self._read(other.own_earlier)
                     message = as_if_current(
@@ -101,9 +96,6 @@ class PlainGossip:
         average = self._mixer.average(command, sent.message, averaged, seen=sent.seen)
         for sender, (weight, difference) in differences.items():
             average = with_difference(average, sender, difference, weight, self._size)
-        for vector in unweighted:
-            if is_finite(vector, self._size):
-                average = replace(average, mean=with_step(average.mean, vector))
         if self._attacker is not None:
             self._attacker.observe({peer: dense(received[peer], self._size) for peer in received})
         return self._mixer.with_distance(

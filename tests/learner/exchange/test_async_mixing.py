@@ -15,16 +15,14 @@ WEIGHTS = (0.25, 0.5)
 JOB = Job(algorithm=Algorithm("dpsgd"), training=Training(mode="async"))
 
 
-def mixed(job, trainer, message, theirs, mine, steps=()):
+def mixed(job, trainer, message, theirs, mine):
     """The mixture of a round, and the message that is then sent, both float32 [m]."""
     algorithm = algorithms.build(trainer, job)
     exchange = GossipExchange(algorithm, part=0)
     weights = dict(zip("ab", WEIGHTS, strict=True))
     row = MixingRow(1 - sum(WEIGHTS), weights, earlier=dict(zip("ab", mine.numpy(), strict=True)))
     messages = dict(zip("ab", theirs.numpy(), strict=True))
-    command, payload = Mix.of_row(
-        1, row, messages, me="", unweighted=[step.numpy() for step in steps]
-    )
+    command, payload = Mix.of_row(1, row, messages, me="")
     received = []
     algorithm.mix = received.append
     exchange.hand_over(message, RunLocal(1), steps=1)
@@ -63,17 +61,6 @@ def test_what_a_round_makes_anew_is_averaged_as_it_was_sent(make_trainer):
     averaged = (1 - sum(WEIGHTS)) * own[0] + torch.tensor(WEIGHTS) @ theirs
     torch.testing.assert_close(result, averaged)
     assert torch.equal(sent, own[0])
-
-
-def test_steps_of_older_neighbours_are_added_whole(make_trainer):
-    job = dataclasses.replace(JOB, algorithm=Algorithm("ad-psgd"))
-    trainer = make_trainer()
-    size = trainer.layout.dimension
-    own, theirs = random(1, size), random(2, size)
-    step = torch.ones(size)
-    with_step, _, _ = mixed(job, trainer, own, theirs, theirs, [step, step])
-    without, _, _ = mixed(job, trainer, own, theirs, theirs)
-    torch.testing.assert_close(with_step, without + 2)
 
 
 def test_shortened_messages_lose_nothing_of_the_own_model(make_trainer):

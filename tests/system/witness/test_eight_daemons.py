@@ -57,7 +57,7 @@ checkpoint_every = 1
 secure_aggregation = true
 """
 # All that any kind of job serves of a model, besides shares and slices.
-STREAMS = ("model", "model 1", "round", "changes", "merge", "slow", "slow answer", "lend", "owed")
+STREAMS = ("model", "model 1", "round", "changes", "merge", "slow", "slow answer")
 
 
 class Stage:

@@ -4,7 +4,7 @@ Theory of operation. Two neighbours swap their newest messages in the background
 both go on training. After each round's steps, a peer adds the deltas of its completed exchanges,
 and the result becomes its next message. So a slow peer has few exchanges, and delays no other peer.
 If all peers are equally fast, this equals gossip with a mixing matrix, W @ X, delayed by one round.
-Idle peers get other weights (`idle_async`).
+Idle peers get other weights (`idle_peers`).
 
 Rules kept here:
 - as many exchanges are open at a time as fit into a round, but at least two. With one at a time,
@@ -13,9 +13,7 @@ Rules kept here:
   smaller proposal. So the deltas of a round never overshoot the average. Some jobs weight by
   records instead (`_weight`);
 - before its last round is complete, a peer waits for the exchanges that are open, and begins no new
-  exchange. It goes on giving its last message, which slower peers mix in each of their rounds;
-- neighbours that speak an earlier protocol version mix this peer's newest message, and give their
-  own newest message.
+  exchange. It goes on giving its last message, which slower peers mix in each of their rounds.
 """
 
 from __future__ import annotations
@@ -29,7 +27,6 @@ from typing import ClassVar
 import trio
 
 from daemon.job.exchange.async_gossip.idle_peers import AsyncLags
-from daemon.job.exchange.async_gossip.older_pairs import MODEL_TO_AVERAGE, OlderPairs
 from daemon.job.exchange.edges import ANSWER, ASK, Edges
 from daemon.job.exchange.gossip.rounds import MERGING
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Received
@@ -37,7 +34,7 @@ from daemon.job.exchange.interface import Averaged, NoPlan, Setup, Trained
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.outbox import UNFORGED, Outbox, Outgoing
 from daemon.job.state.gate import AllowedMessages
-from daemon.job.state.messages import HALF, MIX, NOTHING, Announce, Have, Note, Paired
+from daemon.job.state.messages import MIX, NOTHING, Announce, Have, Note
 from daemon.job.state.neighbours import tolerated_lead
 from learner.job.forms import MixingRow
 from learner.job.sizes import weighs_records
@@ -45,8 +42,6 @@ from overlay.topology.mixing_graph import Row
 from overlay.transfer.data_link import Blob
 from overlay.wire.messages import Want
 
-# The protocol version since which async peers exchange by edges.
-BY_EDGES = 14
 # Limits for the number of exchanges that are open at a time.
 MIN_OPEN = 2
 MAX_OPEN = 64
@@ -59,7 +54,7 @@ class AsyncExchange:
     lockstep: ClassVar[bool] = False
     is_all_or_nothing: ClassVar[bool] = False
     allowed_messages: ClassVar[AllowedMessages] = (
-        AllowedMessages((STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have)) + MERGING
+        AllowedMessages((STREAM, MODEL, ASK), (Announce, Have)) + MERGING
     )
 
     def __init__(self, setup: Setup) -> None:
@@ -87,7 +82,6 @@ class AsyncExchange:
             ratio=lambda peer: local.sizes.ratio(peer) if weighs_records(setup.job) else 1.0,
             at_once=self._at_once,
         )
-        self._older_pairs = OlderPairs(local, nursery, run=run, configured=configured)
         self._lags = AsyncLags(local, setup.job)  # tracks which peers are idle
         # This peer's row of the mixing matrix, in the round of its newest message.
         self._row: Row = {}
@@ -119,8 +113,6 @@ class AsyncExchange:
         """
         if isinstance(note, Have):
             self._edges.on_have(peer, note)
-        elif isinstance(note, Paired) and self._job.traits.pairs:
-            self._older_pairs.on_paired(peer, note.round)
 
     def on_linked(self, peer: str) -> None:
         """Continue an open exchange over a new link."""
@@ -136,8 +128,6 @@ class AsyncExchange:
         """Return the message or model that a neighbour requests. Raises FetchFailed."""
         if want.stream in (ASK, ANSWER):
             return self._edges.provide(peer, want.stream)
-        if want.stream == MODEL_TO_AVERAGE:
-            return self._older_pairs.provide()
         progress = self._local.progress
         has_ended = progress.state.is_finished
         return await self._outbox.find(
@@ -230,7 +220,6 @@ class AsyncExchange:
             waited_s=trio.current_time() - began,
             exchange_s=max(self._edges.duration_s(), *map(view.work_s, training), 0.0),
             ages={exchanged.peer: number - 1 - exchanged.sent for exchanged in completed},
-            unweighted_deltas=self._older_pairs.take(),
         )
 
     def _adjusted_for_idle(self, row: MixingRow) -> MixingRow:
@@ -248,7 +237,6 @@ class AsyncExchange:
     def _offer(self, number: int, outgoing: Outgoing) -> None:
         """Publish this peer's new message, and open exchanges with the free neighbours."""
         self._outbox.put(number, outgoing)
-        self._older_pairs.offer(self._outbox.newest(UNFORGED))
         for peer in self._local.overlay.links:
             pair = MIX if peer in self._partners else NOTHING
             announced = Announce(
@@ -262,17 +250,14 @@ class AsyncExchange:
             self._local.send(peer, announced)
         if self._is_ending:
             return
-        # Three kinds of partner only give their message, and do not mix this peer's message in
-        # return: partners on a one-way edge of the graph, partners that have finished, and partners
-        # of an earlier protocol version (unless the algorithm averages in pairs).
+        # Two kinds of partner only give their message, and do not mix this peer's message in
+        # return: partners on a one-way edge of the graph, and partners that have finished.
         one_way = {
-            peer: 0.0 if peer in self._lags.ignored else self._weight(peer)
+            peer: self._proposed_weight(peer)
             for peer in self._partners
-            if peer not in self._receivers
-            or peer in self._finished
-            or (self._is_older(peer) and not self._job.traits.pairs)
+            if peer not in self._receivers or peer in self._finished
         }
-        mutual = {peer for peer in self._partners if not self._is_older(peer)} - one_way.keys()
+        mutual = set(self._partners) - one_way.keys()
         self._edges.begin(mutual, one_way=one_way)
 
     def _accepts(self, peer: str) -> bool:
@@ -291,10 +276,8 @@ class AsyncExchange:
 
     def _proposed_weight(self, peer: str) -> float:
         """Return the largest weight that this peer gives to the difference from a neighbour's
-        model. Earlier protocol versions always add half of it."""
-        if peer in self._lags.ignored:
-            return 0.0
-        return HALF if self._is_older(peer) else self._weight(peer)
+        model."""
+        return 0.0 if peer in self._lags.ignored else self._weight(peer)
 
     def _weight(self, peer: str) -> float:
         # This is None unless the mixing graph itself prescribes the edge's weight.
@@ -318,6 +301,3 @@ class AsyncExchange:
         return (
             1 / (1 + min(len(partners), self._at_once())) if graph_weight is None else graph_weight
         )
-
-    def _is_older(self, peer: str) -> bool:
-        return self._local.overlay.version_of(peer) < BY_EDGES

@@ -12,7 +12,7 @@ Without I/O. Rules kept here:
 - times are kept while a peer is away, so that its slow line is not overloaded when it returns. The
   first faster transfer corrects them. A neighbour's time is forgotten when this peer has measured
   KEPT_MEASUREMENTS rounds without it, or blocks it;
-- a neighbour that announces no time, as in earlier releases, is neither slow nor fast.
+- a neighbour that has announced no time yet is neither slow nor fast.
 """
 
 from __future__ import annotations

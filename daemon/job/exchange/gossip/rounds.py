@@ -11,7 +11,7 @@ Rules kept here:
   so that neither runs ahead. If the algorithm allows it, they exchange in the background
   (`slow_exchanges`);
 - partners confirm a large message with a `Receipt`. When all partners have confirmed, the message's
-  memory is freed. A late or older partner confirms nothing, and can fetch the message as long as
+  memory is freed. A late partner confirms nothing, and can fetch the message as long as
   `outbox` keeps it. A partner that crashes after its receipt repeats the round without this
   message;
 - some algorithms keep a sum over all peers (as in gradient tracking and push-sum). When a peer
@@ -48,7 +48,6 @@ from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import (
     MIX,
     NOTHING,
-    RECEIPTS_SINCE,
     SLOW,
     Announce,
     Conditions,
@@ -62,7 +61,6 @@ from daemon.job.state.messages import (
 )
 from daemon.job.state.topics import MERGE
 from learner.job import damping
-from learner.job.algorithms import SCAFFOLD
 from learner.job.forms import ChangesOfCopy, MixingRow, form_in, text_of
 from learner.job.lags import Lags
 from learner.job.sizes import weighs_records
@@ -70,7 +68,7 @@ from learner.protocol.channel import Buffer
 from overlay.topology.mixing_graph import Row
 from overlay.topology.mixing_matrix import mixing_row
 from overlay.transfer.data_link import Blob, FetchFailed
-from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Offer, Want
+from overlay.wire.messages import CHUNK_BYTES, Offer, Want
 
 # Messages up to this size are requested a round earlier, so that the request has arrived even if
 # training takes no time. This costs the memory of a second message from each partner. Larger
@@ -381,12 +379,10 @@ class RoundExchange:
     # Internals.
 
     def _check_partner(self, peer: str, partners: Collection[str]) -> None:
-        """With `scaffold`, raise FetchFailed unless `peer` is among `partners`, because the message
-        contains this peer's mean gradient. Other algorithms refuse no request, because early
-        releases ask without an announcement.
-        """
-        if self._job.algorithm.name == SCAFFOLD and peer not in partners:
-            raise FetchFailed("this message has a mean gradient, and is only for its partners")
+        """Raise FetchFailed unless `peer` is among `partners`. A message may have more than the
+        model, such as `scaffold`'s mean gradient."""
+        if peer not in partners:
+            raise FetchFailed("this message is only for its partners")
 
     def _on_receipt(self, peer: str, number: int) -> None:
         """Free a message that all its receivers have, unless a neighbour on a slow connection may
@@ -464,8 +460,7 @@ class RoundExchange:
     def _send_receipts(self, number: int, senders: Collection[str]) -> None:
         if not self._job.gossip.sends_changes and self._configured.message_bytes >= RECEIPT_BYTES:
             for peer in senders:
-                if self._local.overlay.version_of(peer) >= RECEIPTS_SINCE:
-                    self._local.send(peer, Receipt(self._run, number))
+                self._local.send(peer, Receipt(self._run, number))
 
     def _newest(self, peer: str) -> Blob | None:
         """Return this peer's last message for a background exchange; None if it is compressed."""
@@ -602,8 +597,7 @@ class RoundExchange:
             )
             if stream is None or self._inbox.has_asked(peer, number, stream):
                 continue
-            # An older release cannot hold a request until its message exists.
-            if overlay.version_of(peer) < AT_ONCE_SINCE or self._gathering.is_slow(peer):
+            if self._gathering.is_slow(peer):
                 continue
             if view.may_announce(peer, self._run, number) or view.offers(peer, number):
                 self._inbox.ask(peer, number, stream)

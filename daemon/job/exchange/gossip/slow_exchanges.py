@@ -205,11 +205,7 @@ class SlowExchanges:
 
     def _proposed_weight(self, peer: str) -> float:
         """Return the largest weight that this peer gives to the difference from a neighbour's
-        model.
-
-        Neighbours of earlier releases announce no speed of their line, and always take the mean of
-        the two models.
-        """
+        model. A neighbour that has announced no speed of its line yet gets the full weight."""
         # The neighbour's fraction of the pair's records; 1/2 if both count equally.
         pair_weight = self._ratio(peer) / (1 + self._ratio(peer))
         is_reduced = self._are_several_slow and self.speeds.of(peer)

@@ -9,8 +9,7 @@ import trio
 from daemon.job.life import Activity, State
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.waiting import REPORT_S
-from learner.job.plans import EARLIER_MAX_OWNERS, topology_for
-from learner.job.sections.plan import JOINT_MODEL_SINCE, SLICES_SINCE
+from learner.job.plans import topology_for
 from learner.job.settings import Job
 
 LINKS_S = 5.0  # how long a round waits for links that it has just asked for
@@ -71,13 +70,8 @@ async def await_first_links(local: LocalPeer) -> None:
 
 
 def choose_graph(local: LocalPeer, job: Job, *, max_owners: int) -> None:
-    """Choose the complete graph while the network is small. The job's own topology stays if a
-    neighbour's release is too old to make the same choice."""
+    """Choose the complete graph while the network is small."""
     overlay = local.overlay
-    learners = overlay.graph.learners()
-    oldest = min(map(overlay.version_of, overlay.links.keys() & learners), default=SLICES_SINCE)
-    if oldest < SLICES_SINCE:
-        max_owners = EARLIER_MAX_OWNERS if oldest >= JOINT_MODEL_SINCE else 0
-    name = topology_for(job, len(learners), max_owners)
+    name = topology_for(job, len(overlay.graph.learners()), max_owners)
     if overlay.graph.choice.name != name:
         overlay.set_topology(replace(overlay.graph.choice, name=name))

@@ -15,7 +15,7 @@ Rules kept here:
 - a member that is out of step, as after a join, ends its turn with the others' next exchange;
 - a round waits for every line of at least MIN_RATE, so a slow line does not reduce a member's
   weight in the average;
-- with a partner that plans nothing, such as an older release, all rounds run as without a plan.
+- with a partner that plans nothing, all rounds run as without a plan.
 """
 
 from __future__ import annotations
@@ -61,7 +61,6 @@ from learner.job.plans import (
     next_turn,
     workload_of,
 )
-from learner.job.sections.plan import PLANS_SINCE, SLICES_SINCE
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
     Encode,
@@ -287,8 +286,7 @@ class Planner:
             choose_graph(self._local, self._job, max_owners=self._setup.max_owners())
         # All links share this peer's line, so each transfer needs only a fraction of MIN_RATE.
         shared_rate = waiting.MIN_RATE / max(1, len(self._local.overlay.links))
-        waits_for_all = has_plan and self._all_speak(PLANS_SINCE)
-        self._gathering.waits_for_all = waiting.WaitsForAll(shared_rate) if waits_for_all else None
+        self._gathering.waits_for_all = waiting.WaitsForAll(shared_rate) if has_plan else None
         if is_planned and needs_links:
             self._driver.observe()  # also tells the neighbours whom this peer has blocked
         if (of_history := await self.sliced.begin()) is not None:
@@ -314,7 +312,7 @@ class Planner:
 
     async def _measure_lines(self) -> None:
         """Probe the lines without a rate, if a plan has to be chosen. A history has one already."""
-        if not self._job.plan.is_fixed and self._all_speak(SLICES_SINCE) and not self._sees_history:
+        if not self._job.plan.is_fixed and not self._sees_history:
             await self.rates.probe(self._partners())
 
     def _turn_of_others(self, number: int) -> Turn | None:
@@ -398,12 +396,10 @@ class Planner:
 
     def _wants_whole(self) -> bool:
         """Whether a member that trains cannot take part in this peer's history."""
-        overlay = self._local.overlay
         if not self._can_join or self._has_blocked_partner():
             return True
         return any(
-            overlay.version_of(peer) < SLICES_SINCE
-            or self._driver.has_gone_on(peer)
+            self._driver.has_gone_on(peer)
             or (peer in self._notes.newest and self._notes.newest[peer].lacks_kernels)
             for peer in self._training_within(math.inf)
         )
@@ -482,10 +478,6 @@ class Planner:
     def _overdue_links(self) -> list[str]:
         return sorted(overdue_links(self._local)) if self._is_with_all else []
 
-    def _all_speak(self, version: int) -> bool:
-        overlay = self._local.overlay
-        return all(overlay.version_of(peer) >= version for peer in self._partners())
-
     def _publish_conditions(self, reference_digest: str) -> None:
         me = self._local.overlay.my_id
         partners = self._partners()
@@ -525,8 +517,7 @@ class Planner:
             return
         learners = {*local.overlay.graph.learners(), *self._partners()}  # the graph may be stale
         for peer in peers:
-            may_train = peer in learners and not local.ignores(peer)
-            if may_train and local.overlay.version_of(peer) >= SLICES_SINCE:
+            if peer in learners and not local.ignores(peer):
                 local.send(peer, self._own_conditions)
                 self._informed.add(peer)
             else:
@@ -558,7 +549,7 @@ class Planner:
                     local.view.has_announced(peer) and peer not in notes.with_plan
                     for peer in partners
                 )
-                if is_unplanned or not self._all_speak(SLICES_SINCE) or self._sees_history:
+                if is_unplanned or self._sees_history:
                     return notes_ahead
                 awaited = [
                     peer

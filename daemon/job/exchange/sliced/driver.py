@@ -21,7 +21,6 @@ from daemon.job.exchange.sliced.transfers import Transfers
 from daemon.job.life import State
 from daemon.job.state.messages import InHistory, TrainState
 from daemon.job.state.waiting import MIN_PATIENCE_S, SILENT_S
-from learner.job.sections.plan import SLICES_SINCE
 from learner.slices import events
 from learner.slices.history import MAX_MEMBERS, OUTSIDE, Status
 from learner.slices.kept_entries import ENTRIES_FOR_ABSENT
@@ -114,8 +113,7 @@ class Driver:
         working = set()
         for peer, state in view.states().items():
             note = view.history(peer)
-            can_take_part = note is not None or local.overlay.version_of(peer) >= SLICES_SINCE
-            if not (can_take_part and state.run == own_state.run and own_state.fits(state)):
+            if not (state.run == own_state.run and own_state.fits(state)):
                 continue
             name = short(peer)
             statuses[name] = OUTSIDE if note is None else note.status
@@ -193,6 +191,6 @@ class Driver:
             if told is self._note or told == self._note or local.ignores(peer):
                 continue
             entry = overlay.members.get(peer)
-            if entry is not None and entry.learner and overlay.version_of(peer) >= SLICES_SINCE:
+            if entry is not None and entry.learner:
                 local.send(peer, self._note)
                 self._told[peer] = self._note

@@ -9,7 +9,7 @@ same, the `Agreement` lets the shortest one win.
 
 Rules kept here:
 - a sum is never compressed, and has no overlap;
-- no turn is longer than the `max_span` of a member of the last sum. That is 1 for an older release;
+- no turn is longer than the `max_span` of a member of the last sum;
 - in a run without a plan, no time leaves this peer.
 """
 

@@ -5,12 +5,7 @@ import dataclasses
 import pytest
 import torch
 
-from daemon.job.exchange.async_gossip.older_pairs import MAX_DELTAS, MODEL_TO_AVERAGE
-from daemon.job.exchange.interface import Trained
-from daemon.job.state.messages import Paired
 from learner.job.settings import Algorithm, Gossip, Partition, Training
-from overlay.transfer.data_link import FetchFailed
-from overlay.wire.messages import Want
 
 IDS = [letter * 52 for letter in "abcd"]
 
@@ -124,40 +119,3 @@ async def test_a_peer_without_partners_trains_alone(peers, job):
         peer = await start("a", job=lonely)
         await peer.until_state("finished")
         assert peer.progress.results.metrics["neighbours"] == 0
-
-
-# Neighbours that speak version 12 or 13, in jobs with ad-psgd.
-
-
-async def test_a_model_is_given_once_between_two_mixings(peers, job):
-    async with peers() as start:
-        running = await all_of(start, dataclasses.replace(job, algorithm=Algorithm("ad-psgd")))
-        await running[0].until(lambda: running[0].progress.position.round >= 3)
-        await pause_all(running)
-        exchange, run = exchange_of(running[0]), running[0].job.running().run
-        want = Want(1, run, MODEL_TO_AVERAGE, -1)
-        blob = await exchange.provide("peer", want)
-        assert torch.equal(values(blob.data), running[0].model())
-        with pytest.raises(FetchFailed, match="another neighbour averages"):
-            await exchange.provide("peer", want)
-
-
-async def test_opposite_steps_are_fetched_and_their_number_is_limited(peers, job, monkeypatch):
-    async with peers() as start:
-        running = await all_of(start, dataclasses.replace(job, algorithm=Algorithm("ad-psgd")))
-        one = running[0]
-        await one.until(lambda: one.progress.position.round >= 3)
-        await pause_all(running)
-        asked = []
-
-        async def fetch(peer, run, stream, version, *, check):
-            asked.append(version)
-            return None, bytearray(4)
-
-        monkeypatch.setattr(one.overlay, "fetch", fetch)
-        for number in range(1000):
-            exchange_of(one).on_note(IDS[1], Paired(one.progress.run, number))
-        await one.until(lambda: len(asked) == MAX_DELTAS)
-        trained = Trained(one.progress.position.round + 1, None, 0.0, is_cut_off=False)
-        gathered = await exchange_of(one)._gather(trained)
-        assert gathered.unweighted_deltas == (bytearray(4),) * MAX_DELTAS

@@ -338,11 +338,10 @@ async def test_a_confirmed_message_stays_for_a_neighbour_on_a_slow_connection(op
         assert rounds.exchange._newest(PEERS[3]).version == 2
 
 
-async def test_only_large_messages_are_confirmed_and_not_to_older_peers(opened, monkeypatch):
+async def test_only_large_messages_are_confirmed(opened, monkeypatch):
     async with opened(0) as rounds:
-        rounds.local.overlay.version_of = lambda peer: 21 if peer == PEERS[0] else 22
         await rounds.play()
         monkeypatch.setattr("daemon.job.exchange.gossip.rounds.RECEIPT_BYTES", 4 * VALUES)
         await rounds.play()
         receipts = [told for told in rounds.local.told if isinstance(told[1], Receipt)]
-        assert receipts == [(peer, Receipt(RUN, 2)) for peer in "bcd"]
+        assert receipts == [(peer, Receipt(RUN, 2)) for peer in "abcd"]

@@ -128,7 +128,7 @@ async def test_an_exchange_outlasts_a_jump_to_a_later_round_with_the_same_model(
     [
         pytest.param((SLOW_S, FAST_S, FAST_S, FAST_S), "a", [1 / 2], id="one"),
         pytest.param((SLOW_S, SLOW_S, SLOW_S, FAST_S), "abc", [1 / 3, 1 / 3], id="several"),
-        pytest.param((0, SLOW_S, SLOW_S, FAST_S), "abc", [1 / 2, 1 / 3], id="an earlier version"),
+        pytest.param((0, SLOW_S, SLOW_S, FAST_S), "abc", [1 / 2, 1 / 3], id="one without a time"),
     ],
 )
 async def test_a_fast_site_serves_two_slow_lines_with_smaller_steps(clock, told_s, slow, shares):

@@ -59,8 +59,7 @@ def constants_given_to(method, place):
 def test_every_kind_of_note_is_classified():
     kinds = set(typing.get_args(messages.Note))
     by_content = {Notice, messages.NoticePage, messages.InJob}  # by topic, or the notes inside
-    only_received = {messages.Paired}
-    assert kinds - by_content - only_received == set(DECLARED.notes), HINT
+    assert kinds - by_content == set(DECLARED.notes), HINT
 
 
 def test_every_topic_is_classified():
@@ -68,7 +67,7 @@ def test_every_topic_is_classified():
 
 
 def test_every_stream_that_a_peer_fetches_by_name_is_classified():
-    streams = constants_given_to("fetch", 2) - {"owed"}  # only earlier releases serve that
+    streams = constants_given_to("fetch", 2)
     assert {"merge", "tensors", "columns"} <= streams <= set(DECLARED.streams), HINT
 
 
@@ -117,7 +116,7 @@ async def test_a_member_gets_nothing_of_gossip_from_a_secure_run(peers, small_jo
         for peer in running:
             await peer.until_state("finished")
         monkeypatch.setattr(SumExchange, "provide", gives_anything)
-        for stream in ("round", "changes 1 1", "slow", "slow answer", "lend", "merge", "new"):
+        for stream in ("round", "changes 1 1", "slow", "slow answer", "merge", "new"):
             for ahead in (False, True):
                 with pytest.raises(FetchFailed, match="there is no stream"):
                     await b.overlay.fetch(a.id, run, stream, 1, check=print, ahead=ahead)
