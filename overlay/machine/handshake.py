@@ -10,7 +10,7 @@ from __future__ import annotations
 from overlay.identity.certificates import read_chain
 from overlay.identity.ids import is_id, short
 from overlay.machine.machine import OverlayMachine
-from overlay.machine.versions import speaks
+from overlay.machine.versions import speaks, upgrade_advice
 from overlay.membership.signatures import Signer
 from overlay.membership.table import Membership
 from overlay.wire.codec import WireError
@@ -60,8 +60,8 @@ def version_refusal(hello: Hello, me: MemberEntry) -> Refuse | None:
     own_name, other_name = (entry.name or short(entry.peer_id) for entry in (me, hello.record))
     reason = (
         f"{speaks(own_name, OLDEST_VERSION, PROTOCOL_VERSION)},"
-        f" {speaks(other_name, oldest, hello.version)}: upgrade gossipd at"
-        f" {other_name if hello.version < OLDEST_VERSION else own_name}"
+        f" {speaks(other_name, oldest, hello.version)}:"
+        f" {upgrade_advice(own_name, other_name, hello.version)}"
     )
     return Refuse("version", reason)
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from overlay.wire.messages import OLDEST_VERSION, PROTOCOL_VERSION
+from overlay.wire.messages import OLDEST_RELEASE, OLDEST_VERSION, PROTOCOL_VERSION
 
 # A conflict that still exists is renewed well within this time, because a refused peer is dialled
 # again after at most 8 heartbeats (`redial_last_s`).
@@ -30,10 +30,18 @@ def common_version(announced: int) -> int:
 
 
 def speaks(name: str, oldest: int, newest: int) -> str:
-    """Describe a range of versions: 'bob speaks the protocol versions 12 to 13'."""
+    """Describe a range of versions: 'bob speaks the protocol versions 25 to 26'."""
     if oldest == newest:
         return f"{name} speaks protocol version {newest}"
     return f"{name} speaks the protocol versions {oldest} to {newest}"
+
+
+def upgrade_advice(own_name: str, other_name: str, other_newest: int) -> str:
+    """Say which of two peers without a common version to upgrade. `other_newest` is the newest
+    protocol version of the other peer."""
+    if other_newest < OLDEST_VERSION:
+        return f"upgrade gossipd at {other_name} to {OLDEST_RELEASE} or later"
+    return f"upgrade gossipd at {own_name}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +68,7 @@ class VersionConflict:
     @property
     def remedy(self) -> str:
         """The advice for the owner: which peer to upgrade."""
-        is_older = self.newest < OLDEST_VERSION
-        return f"upgrade gossipd at {self.name if is_older else 'this peer'}"
+        return upgrade_advice("this peer", self.name, self.newest)
 
 
 class VersionConflicts:

@@ -23,7 +23,8 @@ PROTOCOL_VERSION = 26
 # peers' versions (`Link.version`). Hello, Welcome and Refuse are sent before that is known, so they
 # ignore fields that a later version has added. When you change the protocol, mark new fields with
 # `codec.since`, and send no new kind of message on a link of an older version.
-OLDEST_VERSION = 12
+OLDEST_VERSION = 25
+OLDEST_RELEASE = "0.8.0"  # the first release that speaks OLDEST_VERSION
 # Since this version, chunks follow their Offer without an Accept, and a Want may be sent ahead.
 AT_ONCE_SINCE = 18
 # Since this version, members recognize relay-only members, and forward new peers to issuers.

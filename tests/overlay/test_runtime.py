@@ -375,14 +375,14 @@ def test_a_link_speaks_the_older_version_of_both_peers(run_cluster, member, impo
     async def scenario(cluster):
         one, older = await cluster.start(0), member(7).peer_id
         async with connect(cluster, one) as socket:
-            greeting = hello(cluster, member(7), version=12, oldest=12)
+            greeting = hello(cluster, member(7), version=25, oldest=12)
             await socket.send(wire.CONTROL.encode(greeting))
             assert isinstance(await receive(socket), wire.Welcome)
-            assert one.overlay.version_of(older) == 12
-        answer = wire.Welcome(cluster.network_id, member(8), bytes(16), 0, version=12)
+            assert one.overlay.version_of(older) == 25
+        answer = wire.Welcome(cluster.network_id, member(8), bytes(16), 0, version=25)
         async with trio.open_nursery() as nursery:
             await impostor(cluster, wire.CONTROL.encode(answer), nursery)
-            assert one.overlay.version_of(await one.overlay.join("ws://impostor:1")) == 12
+            assert one.overlay.version_of(await one.overlay.join("ws://impostor:1")) == 25
             nursery.cancel_scope.cancel()
 
     run_cluster(scenario)
@@ -397,7 +397,7 @@ def test_a_peer_of_the_first_release_learns_that_it_is_too_old(run_cluster, memb
             await socket.send(wire.CONTROL.encode(hello(cluster, old, version=5), 5))
             answer = await receive(socket)
         assert answer.kind == "version"
-        assert answer.reason.endswith("old speaks protocol version 5: upgrade gossipd at old")
+        assert answer.reason.endswith("version 5: upgrade gossipd at old to 0.8.0 or later")
         (conflict,) = one.overlay.version_conflicts()
         assert (conflict.peer, conflict.newest) == (old.peer_id, 5)
         assert [data["name"] for _, data in one.listener.kinds("peer.incompatible")] == ["old"]
@@ -426,7 +426,7 @@ def test_a_peer_that_hangs_up_on_new_fields_is_asked_for_its_version(run_cluster
             with pytest.raises(JoinFailed, match="protocol version 5"):
                 await one.overlay.join("ws://old:1")
             (conflict,) = one.overlay.version_conflicts()
-            assert conflict.remedy == "upgrade gossipd at ws://old:1"
+            assert conflict.remedy == "upgrade gossipd at ws://old:1 to 0.8.0 or later"
             nursery.cancel_scope.cancel()
         assert hellos[0] > hellos[1] == 1 + 7
 

@@ -53,6 +53,7 @@ RELEASES = (
     Release("4993cb2be", "0.8.0", 25),
 )
 COMMITS = tuple(release.commit for release in RELEASES)
+LAST = RELEASES[-1]  # the only release whose daemons link with today's
 
 # What the probes import besides PyTorch, in this order. The server imports it once for all.
 LIBRARIES = {
@@ -73,6 +74,11 @@ LIBRARIES = {
 LIMIT_S = 500
 # The workers of xdist share this folder, which `conftest` makes and removes.
 SOURCES = Path(os.environ["XDG_CACHE_HOME"]) / "gossipd-releases"
+
+
+def beside_today(commit):
+    """The program of a peer that is not upgraded unless it must be, to link with today's."""
+    return commit if commit == LAST.commit else TODAY
 
 
 def source_of(commit):

@@ -9,16 +9,15 @@ import pytest
 import gossipd
 from cli.local.daemons import local_peer, wait_until
 from daemon.version import VERSION
-from tests.releases.programs import RELEASES, TODAY
+from tests.releases.programs import LAST, TODAY
 from tests.releases.test_studies import LIMIT_S, prefix_of
 
 pytestmark = pytest.mark.gate
 
-WITH_AVERAGE = [release for release in RELEASES if release.protocol >= 20]
 WEIGHTS = {"old1": 1, "new1": 2, "old2": 5}
 
 
-@pytest.fixture(scope="module", params=WITH_AVERAGE, ids=lambda release: release.commit)
+@pytest.fixture(scope="module", params=[LAST], ids=lambda release: release.commit)
 def release(request):
     return request.param
 
@@ -78,8 +77,8 @@ def test_both_versions_get_the_same_bits_of_a_tensor_that_is_large_enough_for_sh
     np.testing.assert_allclose(means[0], np.mean([*values.values()], axis=0), rtol=1e-6)
 
 
-def test_an_older_member_gets_into_a_kept_group(peers, release):
-    old1, new1, old2 = (gossipd.connect(peer.data_dir) for peer in peers.values())
+def test_an_older_member_gets_into_a_kept_group(peers):
+    old1, new1, _ = (gossipd.connect(peer.data_dir) for peer in peers.values())
     x = np.ones(3)
     for number in (1, 2):
         assert new1.average(x, key="loop", min_peers=1, grace=0, keep=True).number == number
@@ -92,9 +91,6 @@ def test_an_older_member_gets_into_a_kept_group(peers, release):
             assert mean.number == number
             assert mean.value.tolist() == theirs.result().value.tolist() == [2, 2, 2]
     assert new1.last_mean(x, key="loop").number == 4
-    if release.protocol == 20:
-        with pytest.raises(gossipd.ControlError, match="upgrade gossipd"):
-            old2.last_mean(x, key="loop")
 
 
 def test_both_know_each_version_and_neither_asks_for_an_upgrade(peers, release):

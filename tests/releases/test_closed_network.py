@@ -14,7 +14,7 @@ import pytest
 
 from cli.local.daemons import end_process, wait_until
 from gossipd.launch import module_command
-from tests.releases.programs import RELEASES, TODAY
+from tests.releases.programs import RELEASES, TODAY, beside_today
 from tests.releases.test_studies import LIMIT_S, SITES, Sites, differences, prefix_of
 from tests.study.statistics.planted import World, patients
 from tests.system.swarm import links
@@ -99,7 +99,7 @@ def released(stored):
 
 
 def test_a_closed_study_keeps_its_answer_and_stays_closed(released):
-    with released.open_relay(released.commit):
+    with released.open_relay(beside_today(released.commit)):
         north = released.start("North", TODAY)
         east = released.start("East", TODAY)
         wait_until(lambda: north.peer_id in links(east), LIMIT_S, "a link through the relay")
@@ -150,7 +150,7 @@ def test_a_relay_goes_on_without_a_code_and_connects_both_versions(released):
         assert relay["code"] is None
         assert relay["peer"] == released.relay["peer"]
         assert relay["network"] == north.facts["network"]
-        south = released.start("South", released.commit)
+        south = released.start("South", beside_today(released.commit))
         wait_until(lambda: north.peer_id in links(south), LIMIT_S, "a link through the relay")
         # Only the target of a call needs a link to the relay, so North's may open later.
         wait_until(lambda: north.call("relay.list")[0]["linked"], LIMIT_S, "a link to the relay")

@@ -10,7 +10,7 @@ from daemon.job.training.checkpoint_folders import checkpoint_dir
 from learner.exchange.peer import TRAINING
 from learner.metadata.checkpoint_metadata import checkpoint_files
 from tests.releases.networks import Network, outcome_of, stop
-from tests.releases.programs import RELEASES, TODAY
+from tests.releases.programs import LAST, RELEASES, TODAY, beside_today
 from tests.releases.test_studies import LIMIT_S
 
 pytestmark = pytest.mark.gate
@@ -99,7 +99,7 @@ def check_compressed(peer, *, after, partners):
 
 
 @pytest.mark.parametrize("order", [("ann", "bob"), ("bob", "ann")], ids=" then ".join)
-@pytest.mark.parametrize("commit", WITH_PLANS)
+@pytest.mark.parametrize("commit", [LAST.commit])
 def test_a_run_on_slow_lines_is_upgraded_peer_by_peer(network, commit, order, monkeypatch):
     monkeypatch.setenv("GOSSIPD_OVERLAY_UPLOAD_LIMIT", "1")  # Mbit/s
     (network.folder / "job.toml").write_text(JOB)
@@ -107,27 +107,23 @@ def test_a_run_on_slow_lines_is_upgraded_peer_by_peer(network, commit, order, mo
     peers["bob"] = network.daemon("bob", commit, "--join", peers["ann"].ticket)
     stops = dict(zip(order, (STOPS_IN, STOPS_IN + 10), strict=True))
     scripts = {name: network.script(peers[name], commit, name, str(stops[name])) for name in order}
-    first, second = order
+    second = order[1]
     runs = set()
     for name in order:
         assert json.loads(scripts[name].stdout.readline())["round"] == stops[name]
         runs.add(peers[name].call("job.show")["run"])
         before = history_of(peers[name])
-        # Today's program compresses only beside a release that has slices.
-        assert is_compressed(before[-1]) == (name == first or commit in WITH_SLICES)
-        if name == second and commit in BEFORE_SLICES:
-            assert second in peers[first].call("train.status")["time"]["whole_models"]
+        assert is_compressed(before[-1])
         stop(peers[name].process)
         stop(scripts[name])
         peers[name] = network.daemon(name, TODAY)
         scripts[name] = network.script(peers[name], TODAY, name)
 
     outcomes = [outcome_of(script)[0] for script in scripts.values()]
-    # With slices, timing decides whose joint state survives a restart: the error is 0.035 to 0.071.
-    max_error = 0.09 if commit in WITH_SLICES else 0.07
+    # Timing decides whose joint state survives a restart: the error is 0.035 to 0.071.
     for outcome in outcomes:
         assert outcome["start"]["error"] < 0.3
-        assert outcome["end"]["error"] < max_error
+        assert outcome["end"]["error"] < 0.09
     assert outcomes[0]["end"]["digest"] == outcomes[1]["end"]["digest"]
     assert {peers[second].call("job.show")["run"]} == runs
     history = history_of(peers[second])
@@ -135,34 +131,17 @@ def test_a_run_on_slow_lines_is_upgraded_peer_by_peer(network, commit, order, mo
         assert then.items() <= now.items()  # a row may gain keys
     exchanges = {row["round"]: row for row in history if not row.get("exchange_round")}
     between = range(STOPS_IN + 4, stops[second] - 2)
-    if commit in WITH_SLICES:
-        rows = [row for number, row in exchanges.items() if number in between]
-        assert len(rows) == len(between) // PLAN["rounds"]
-        assert all(row["mixed"] and is_compressed(row) for row in rows)
-    else:
-        assert all(exchanges[number]["mixed"] for number in between)
+    rows = [row for number, row in exchanges.items() if number in between]
+    assert len(rows) == len(between) // PLAN["rounds"]
+    assert all(row["mixed"] and is_compressed(row) for row in rows)
     # The first exchange after a restart has whole models, and the last one has more bits.
     later = [row for number, row in exchanges.items() if stops[second] + 4 < number < ROUNDS - 1]
     assert later
     assert [row for row in later if not is_compressed(row)] == []
 
 
-@pytest.mark.parametrize("commit", BEFORE_SLICES)
-def test_beside_the_release_a_new_run_has_whole_models_and_full_steps(network, commit, monkeypatch):
-    monkeypatch.setenv("GOSSIPD_OVERLAY_UPLOAD_LIMIT", "0.5")  # Mbit/s
-    job = network.folder / "job.toml"
-    job.write_text('model.name = "script"\ntraining = { rounds = 5, min_peers = 2 }')
-    ann = network.daemon("ann", TODAY, "--job", str(job))
-    bob = network.daemon("bob", commit, "--join", ann.ticket)
-    scripts = [network.script(ann, TODAY, "ann"), network.script(bob, commit)]
-    at_ann, at_bob = (outcome_of(script)[0]["end"] for script in scripts)
-    assert at_ann["digest"] == at_bob["digest"]
-    for row in history_of(ann) + history_of(bob):
-        assert (row["mixed"], row.get("plan"), row.get("step_factor")) == (1, None, None)
-
-
-@pytest.mark.parametrize("commit", WITH_SLICES)
-def test_beside_a_release_with_slices_a_new_run_compresses(network, commit):
+@pytest.mark.parametrize("commit", [LAST.commit])
+def test_beside_the_last_release_a_new_run_compresses(network, commit):
     (network.folder / "job.toml").write_text(JOB)
     ann = network.daemon("ann", TODAY, "--job", str(network.folder / "job.toml"))
     bob = network.daemon("bob", commit, "--join", ann.ticket)
@@ -187,7 +166,7 @@ def test_a_sliced_run_that_was_killed_goes_on_to_one_final_model(network, commit
     peers[2].process.kill()  # it has only an earlier checkpoint, if any
     stop(peers[2].process, *scripts)
 
-    programs = {name: TODAY if name in upgraded else commit for name in THREE}
+    programs = {name: TODAY if name in upgraded else beside_today(commit) for name in THREE}
     peers = [network.daemon(name, programs[name]) for name in THREE]
     scripts = [network.script(peer, programs[peer.name], peer.name) for peer in peers]
     outcomes = check_one_final_model(scripts)
@@ -220,8 +199,8 @@ def test_the_training_in_a_releases_checkpoint_is_counted_from_its_stored_rounds
         assert newest_checkpoint(peer, run)[TRAINING] == 3 * ROUNDS
 
 
-@pytest.mark.parametrize("commit", WITH_SCALED_STEPS)
-def test_a_compressed_run_that_stopped_while_its_steps_were_scaled_goes_on(network, commit):
+@pytest.mark.parametrize("commit", BEFORE_SLICES)
+def test_a_compressed_run_from_before_the_slices_goes_on(network, commit):
     (network.folder / "job.toml").write_text(JOB)
     ann = network.daemon("ann", commit, "--job", str(network.folder / "job.toml"))
     bob = network.daemon("bob", commit, "--join", ann.ticket)
@@ -229,7 +208,8 @@ def test_a_compressed_run_that_stopped_while_its_steps_were_scaled_goes_on(netwo
     stopped = [json.loads(script.stdout.readline()) for script in scripts]
     last = history_of(ann)[-1]
     assert is_compressed(last)
-    assert last["step_factor"] < 0.5
+    if commit in WITH_SCALED_STEPS:
+        assert last["step_factor"] < 0.5
     stop(ann.process, bob.process)
     stop(*scripts)
 
@@ -243,7 +223,8 @@ def test_a_compressed_run_that_stopped_while_its_steps_were_scaled_goes_on(netwo
     assert outcomes[0]["end"]["digest"] == outcomes[1]["end"]["digest"]
     later = [row for row in history_of(peers[0]) if row["round"] > last["round"]]
     exchanges = [row for row in later if not row.get("exchange_round")]
-    assert exchanges[0]["step_factor"] == pytest.approx(last["step_factor"], rel=0.5)
+    if commit in WITH_SCALED_STEPS:
+        assert exchanges[0]["step_factor"] == pytest.approx(last["step_factor"], rel=0.5)
     # The first turn after a restart has one round, and the last ones are shorter and finer.
     regular = [row for row in exchanges[1:] if row["round"] < ROUNDS - 1]
     assert regular

@@ -13,7 +13,7 @@ from cli.gossipd import main
 from learner.job.algorithms import REVISIONS
 from tests.releases.answers import comparable
 from tests.releases.networks import Network, algorithm_at, outcome_of, stop
-from tests.releases.programs import RELEASES, TODAY, unexplained
+from tests.releases.programs import LAST, RELEASES, TODAY, beside_today, unexplained
 from tests.releases.script_corpus import script_of_manual
 from tests.releases.test_studies import LIMIT_S
 
@@ -94,7 +94,8 @@ def test_a_stopped_experiment_goes_on_after_an_upgrade_and_after_a_downgrade(net
     ann = network.daemon("ann", TODAY)
     bob = network.daemon("bob", TODAY)
     assert not unexplained("experiments", commit, *comparable(then, ann.call("job.show")))
-    check_continued([network.script(ann, TODAY, "ann"), network.script(bob, commit)], stopped)
+    scripts = [network.script(ann, TODAY, "ann"), network.script(bob, beside_today(commit))]
+    check_continued(scripts, stopped)
     assert algorithm_at(bob) == ("scaffold", "samples")
     revisions = {run["name"]: run["algorithm_revision"] for run in bob.call("job.runs")["runs"]}
     earlier = STORED_REVISIONS.get(commit, "unknown")
@@ -103,15 +104,16 @@ def test_a_stopped_experiment_goes_on_after_an_upgrade_and_after_a_downgrade(net
     assert revisions == {"first": earlier, "second": both}
     stop(ann.process, bob.process)
 
-    # Both go back, and one is upgraded again.
+    # Both go back. One is upgraded again, if it then still links with the other.
     for peer in (ann, bob):
         assert main(["downgrade", "--data-dir", str(peer.data_dir)]) == 0
     ann = network.daemon("ann", commit)
-    bob = network.daemon("bob", TODAY)
-    check_continued([network.script(ann, commit, "ann"), network.script(bob, TODAY)], stopped)
+    program = TODAY if commit == LAST.commit else commit
+    bob = network.daemon("bob", program)
+    check_continued([network.script(ann, commit, "ann"), network.script(bob, program)], stopped)
 
 
-@pytest.mark.parametrize("commit", WITH_SCAFFOLD)
+@pytest.mark.parametrize("commit", [LAST.commit])
 def test_a_release_follows_the_experiment_of_todays_founder(network, commit):
     (network.folder / "job.toml").write_text(JOB)
     ann = network.daemon("ann", TODAY, "--job", str(network.folder / "job.toml"))

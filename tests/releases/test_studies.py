@@ -19,7 +19,7 @@ from cli.local.daemons import is_finished, local_peer, wait_until
 from gossipd.inputs.preparation import CHECKED
 from gossipd.launch import module_command
 from tests.releases.answers import comparable
-from tests.releases.programs import RELEASES, TODAY, source_of, unexplained
+from tests.releases.programs import LAST, RELEASES, TODAY, source_of, unexplained
 from tests.system.page import Page
 from tests.table_variants import Style, ward, written
 
@@ -217,6 +217,8 @@ def test_a_page_that_was_left_between_two_steps_makes_the_same_study(released):
 @pytest.mark.parametrize("upgraded", [SITES, SITES[1:]], ids=["all sites", "two sites"])
 def test_a_study_that_was_stopped_within_its_totals_gets_the_same_answer(released, upgraded):
     """South's rows count only through the matching that it has accepted on the release's page."""
+    if upgraded != SITES and released.commit != LAST.commit:
+        pytest.skip("this release does not link with today's")
     released.sites.go_back_to("within the totals")
     for site in SITES:
         released.sites.start(site, TODAY if site in upgraded else released.commit)

@@ -14,7 +14,6 @@ from cli.control.network import RETRY_S
 from cli.local.daemons import LocalPeer, PeerFailed, end_process
 from gossipd.client import ControlError
 from gossipd.launch import module_command
-from tests.releases.programs import source_of
 from tests.system import certificates
 from tests.system.namespaces import open_internet
 from tests.system.swarm import assert_sound, links, open_swarm, states
@@ -228,29 +227,6 @@ def test_a_renewed_certificate_is_still_a_relays(world):
         return relay["expires_at"] > added["expires_at"]
 
     wait_until(is_renewed, LIMIT_S, "a new certificate")
-
-
-def test_a_member_of_a_release_before_relays_is_named_and_trains_through_a_relay(world):
-    older = ("env", f"PYTHONPATH={source_of('eed4b687')}")
-    north = world.swarm.start("North")
-    flags = (*OUTBOUND, "--join", ticket(north, site="South"))
-    south = world.swarm.start("South", *flags, prefix=older)
-    wait_until(lambda: links(north), LIMIT_S, "a link")
-    relay = world.relay("relay")
-    assert north.call("relay.add", relay_code=relay.facts["code"])["older"] == ["South"]
-    wait_until(lambda: relay.peer_id in links(south), LIMIT_S, "the older member has the relay")
-    with pytest.raises(PeerFailed, match="damaged"):  # it would send the relay the secret
-        world.swarm.start("late", *TRACKER, "--join", ticket(north), prefix=older)
-
-    end_process(north.process)
-    north = world.swarm.start("North", *OUTBOUND)
-    study = JOB | {"study": JOB["study"] | {"evaluation": "held-out"}}
-    run_id = north.call("job.submit", job=study)["run"]
-    sites = [north, south]
-    wait_until(lambda: all(site.call("job.show")["job"] for site in sites), LIMIT_S, "the job")
-    wait_until(lambda: all(s.call("job.results")["state"] == "done" for s in sites), 180, "answers")
-    assert_sound([*sites, relay])
-    assert_nothing_of_the_job(relay, run_id)
 
 
 def test_an_issuer_without_a_port_founds_a_study_at_a_founder_that_does_not_train(world):

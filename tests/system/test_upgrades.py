@@ -9,18 +9,11 @@ from sklearn.datasets import load_digits
 
 from cli.local.daemons import distance_of_exports, end_process, is_finished, local_peer
 from daemon.storage.kept import go_back
-from gossipd.client import ControlError
-from tests.releases.programs import COMMITS, source_of
+from tests.releases.programs import COMMITS, LAST, source_of
 from tests.system.conftest import JOB
 from tests.system.waiting import wait_until
 
 NEW, START_S, ALONE_S = "", 40, 1.0
-
-
-@pytest.fixture
-def before():
-    """A folder with the oldest program that trains with this one."""
-    return source_of("10f101a")
 
 
 class Upgrades:
@@ -41,6 +34,12 @@ class Upgrades:
         peer = local_peer(name, self.folder / name, flags, prefix=prefix)
         self.peers[name] = self._stack.enter_context(peer)
         return self.peers[name]
+
+    def stop_all(self):
+        for peer in self.peers.values():
+            peer.ask_to_end()
+        for peer in self.peers.values():
+            end_process(peer.process, START_S)
 
     def history(self, name):
         return self[name].call("metrics.get", limit=100_000)["history"]
@@ -74,7 +73,7 @@ def upgrades(tmp_path_factory):
 
 @pytest.mark.gate
 @pytest.mark.alone  # it limits the time without a partner
-@pytest.mark.parametrize("commit", ["10f101a", COMMITS[-1]])
+@pytest.mark.parametrize("commit", [LAST.commit])
 def test_peers_are_upgraded_one_by_one_while_training_goes_on(upgrades, commit):
     before = source_of(commit)
     job = upgrades.folder / "job.toml"
@@ -103,7 +102,7 @@ def test_peers_are_upgraded_one_by_one_while_training_goes_on(upgrades, commit):
 
 @pytest.mark.gate
 @pytest.mark.parametrize("founder", ["old", "new"])
-@pytest.mark.parametrize("commit", ["10f101a", *COMMITS[COMMITS.index("eed4b687") :]])
+@pytest.mark.parametrize("commit", [LAST.commit])
 def test_an_old_and_a_new_peer_train_a_job_to_the_end(upgrades, commit, founder):
     programs = {"old": source_of(commit), "new": NEW}
     joiner = "new" if founder == "old" else "old"
@@ -120,8 +119,8 @@ def test_an_old_and_a_new_peer_train_a_job_to_the_end(upgrades, commit, founder)
 
 @pytest.mark.alone  # its peers need the same pace
 @pytest.mark.parametrize("algorithm", ["qg-dsgdm", "ad-psgd"])
-def test_an_old_and_a_new_peer_train_without_waiting(upgrades, before, algorithm):
-    """Earlier versions mix the newest message, or average with one partner."""
+def test_an_old_and_a_new_peer_train_without_waiting(upgrades, algorithm):
+    before = source_of(LAST.commit)
     job = upgrades.folder / "job.toml"
     text = f'algorithm = "{algorithm}"\n' + JOB.format(rounds=100_000)
     job.write_text(text + 'min_peers = 3\nmode = "async"\n')
@@ -158,7 +157,7 @@ def arrays_of(name, folder):
 
 
 @pytest.mark.parametrize(("commit", "rate", "version"), [("10f101a", 0.002, 1), ("0396abb", 3, 2)])
-def test_a_model_of_arrays_stays_as_good_during_an_upgrade(upgrades, commit, rate, version):
+def test_a_model_of_arrays_stays_as_good_after_an_upgrade(upgrades, commit, rate, version):
     job = upgrades.folder / "job.toml"
     job.write_text(ON_ARRAYS.format(rate=rate))
     data = {name: arrays_of(name, upgrades.folder) for name in "abc"}
@@ -170,8 +169,10 @@ def test_a_model_of_arrays_stays_as_good_during_an_upgrade(upgrades, commit, rat
     upgrades.trains_with_others("a", rounds=60)
     good, first = (upgrades["a"].call("model.evaluate")[key] for key in ("accuracy", "round"))
     assert good > 0.85
+    upgrades.stop_all()
     for name in "cba":
         upgrades.start(name, NEW, *data[name])
+    for name in "cba":
         upgrades.trains_with_others(name)
         assert upgrades[name].call("train.status")["preparation"] == version
     for name, peer in upgrades.peers.items():
@@ -200,34 +201,10 @@ def test_the_owner_chooses_the_preparation_of_a_run_that_two_releases_have_train
     wait_until(lambda: a.call("train.status")["round_s"], START_S, "a round")
     assert a.call("train.status")["preparation"] == 1
 
-    b = upgrades.start("b", source_of("0396abb"), "--join", a.ticket, *arrays_of("b", job.parent))
-    wait_until(lambda: b.call("job.show")["version"], START_S, "b has the job")
-    b.call("job.approve", run=b.call("job.show")["run"])
-    wait_until(lambda: b.call("train.status")["state"] == "failed", START_S, "b stays out")
-    assert "data.preparation is missing here and version 1 at a" in b.call("train.status")["reason"]
-    assert "b prepares its data by version 2" in str(a.call("node.doctor"))
-
-
-def test_earlier_releases_are_told_to_upgrade_and_do_not_count_for_secure_aggregation(upgrades):
-    job = upgrades.folder / "job.toml"
-    job.write_text("[privacy]\nsecure_aggregation = true\n")
-    new = upgrades.start("new", NEW, "--job", str(job))
-    new.call("train.stop")  # its learner has nothing to do here
-    for commit in ("10f101a", "0396abb"):
-        old = upgrades.start(commit, source_of(commit), "--join", new.ticket)
-        wait_until(lambda old=old: old.events("job.unreadable"), START_S, f"{commit} is told")
-        assert "upgrade gossipd" in old.events("job.unreadable")[0]["data"]["reason"]
-        assert old.call("job.show")["job"] is None
-        remedies = [finding["remedy"] for finding in new.call("node.doctor")["findings"]]
-        assert f"ask its owner to upgrade gossipd at {commit}" in remedies
-    assert [member["name"] for member in new.call("job.show")["sums"]["members"]] == ["new"]
-    with pytest.raises(ControlError, match=r"privacy\.secure_aggregation; upgrade gossipd at"):
-        new.call("job.submit", toml=job.read_text())
-
 
 @pytest.mark.gate
 @pytest.mark.parametrize("commit", COMMITS[COMMITS.index("f1725ee7") :])
-def test_a_secure_run_goes_on_with_one_peer_upgraded(upgrades, commit):
+def test_a_secure_run_goes_on_after_an_upgrade(upgrades, commit):
     job = upgrades.folder / "job.toml"
     before = source_of(commit)
     job.write_text(ON_ARRAYS.format(rate=0.1) + "[privacy]\nsecure_aggregation = true\n")
@@ -239,7 +216,12 @@ def test_a_secure_run_goes_on_with_one_peer_upgraded(upgrades, commit):
         peer.approve()
     upgrades.trains_with_others("a")
     approved = upgrades["a"].call("job.show")["sums"]["members"]
-    upgrades.start("a", NEW)
+    if commit == LAST.commit:
+        upgrades.start("a", NEW)
+    else:
+        upgrades.stop_all()
+        for name in "abc":
+            upgrades.start(name, NEW)
     for name in "ab":
         upgrades.trains_with_others(name)
     assert upgrades["a"].call("job.show")["sums"]["members"] == approved

@@ -22,14 +22,20 @@ def greeting(member, version, oldest):
 
 @pytest.mark.parametrize(
     ("theirs", "link"),
-    [(12, 12), (13, 13), (14, 14), (16, 16), (99, PROTOCOL_VERSION), (-1, OLDEST_VERSION)],
+    [(25, 25), (26, 26), (99, PROTOCOL_VERSION), (-1, OLDEST_VERSION)],
 )
 def test_a_link_speaks_the_lower_of_both_versions(theirs, link):
     assert common_version(theirs) == link
 
 
 @pytest.mark.parametrize(
-    ("version", "oldest", "older"), [(5, 0, "bob"), (99, 98, "ann"), (99, 0, "ann")]
+    ("version", "oldest", "older"),
+    [
+        (5, 0, "bob to 0.8.0 or later"),
+        (24, 12, "bob to 0.8.0 or later"),
+        (99, 98, "ann"),
+        (99, 0, "ann"),
+    ],
 )
 def test_a_refusal_names_both_peers_and_the_one_to_upgrade(member, version, oldest, older):
     me = member(0, name="ann")
@@ -39,7 +45,7 @@ def test_a_refusal_names_both_peers_and_the_one_to_upgrade(member, version, olde
     assert read_versions(reason) == (OLDEST_VERSION, PROTOCOL_VERSION)
 
 
-@pytest.mark.parametrize(("version", "oldest"), [(12, 0), (13, 12), (99, 13)])
+@pytest.mark.parametrize(("version", "oldest"), [(25, 12), (26, 25), (99, 26)])
 def test_peers_with_a_common_version_do_not_refuse_each_other(member, version, oldest):
     assert version_refusal(greeting(member, version, oldest), member(0)) is None
 
@@ -64,7 +70,7 @@ def test_a_conflict_says_what_both_peers_speak_and_which_one_is_too_old():
     old, new = conflict(), conflict(oldest=98, newest=99)
     mine = f"this peer speaks the protocol versions {OLDEST_VERSION} to {PROTOCOL_VERSION}"
     assert old.found == f"bob speaks protocol version 5, {mine}"
-    assert old.remedy == "upgrade gossipd at bob"
+    assert old.remedy == "upgrade gossipd at bob to 0.8.0 or later"
     assert new.remedy == "upgrade gossipd at this peer"
 
 
