@@ -13,8 +13,8 @@ describes. Compare SparseLoCo (Sarfi et al., 2025) and SCAFCOM (Huang, Li & Li, 
 Compiled kernels do the arithmetic, on one `Block` of the w exchanged weights at a time.
 
 Rules kept here:
-- z, the momentum and its factor beta follow from the messages alone. So every member computes them,
-  even a member without a gradient of its own;
+- the `SharedState` (z, the momentum and its factor beta) follows from the messages alone. So every
+  member computes it, even a member without a gradient of its own;
 - all members must get the same bits. So these computations avoid operations that only some
   processors fuse, such as multiply-add. As a safeguard, the reference's digest is a part of the
   history's head (`learner.slices`).
@@ -24,8 +24,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
-from functools import cached_property
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
 from typing import Any, Protocol, TypeVar
 
 import numpy
@@ -34,18 +34,11 @@ import xxhash
 from numpy.typing import NDArray
 from torch import Tensor
 
-from learner.algorithms.base import Algorithm, Memory
-from learner.algorithms.round import Round
-from learner.algorithms.scaffold import (
-    HISTORY,
-    OF_THE_MESSAGE,
-    Scaffold,
-    ScaffoldRound,
-    sample_of,
-    without,
-)
+from learner.algorithms.base import Algorithm
+from learner.algorithms.scaffold import Scaffold, ScaffoldRound, sample_of
 from learner.algorithms.scaffold_gains import Gains
 from learner.algorithms.scaffold_passes import CAP, KEPT, Vectors
+from learner.algorithms.scaffold_state import OwnState, RoundWithState, SharedState
 from learner.job.fields import Field
 from learner.kernels.blocks import ZEROS, Block, Blocks, Floats, Halves, even_cuts
 from learner.kernels.loading import kernels
@@ -54,14 +47,6 @@ from learner.slices.history import count_parts
 from learner.training.local_training import CORRECTION_DTYPE
 
 T = TypeVar("T")
-# The name of the joint weights z in the algorithm's memory, float32 [1, w].
-START = "start"
-# The mean tracker of the last sliced exchange, bfloat16 [1, w]
-# (`learner.exchange.sliced.tracker_code`).
-LAST_TRACKER = "last_tracker"
-# The entries of `scaffold`'s memory that may differ between the members. The rest must be the same
-# at all of them. `learner.algorithms.scaffold` lists all entries.
-OWN = ("correction", "capped", "norm", "damping", "step_factor")
 
 
 class JointMean(Protocol):
@@ -105,21 +90,22 @@ class Reference:
         return kernels.reference_of(*self.terms(block))
 
 
-def digest_of(memory: Memory) -> str:
+def digest_of(state: SharedState) -> str:
     """Hash the terms of the reference, so that no kernel has to compute r itself, and the last
     mean tracker."""
-    names = [START]
-    if float(memory.get("beta", 0.0)):
-        names += ["beta", "momentum"]
-    if LAST_TRACKER in memory:
-        names.append(LAST_TRACKER)
+    lookahead = (state.beta, state.momentum) if _beta_of(state) else ()
     digest = xxhash.xxh3_64()
-    for name in names:
-        digest.update(memory[name].view(torch.uint8).numpy().data)
+    for tensor in (state.start, *lookahead, state.last_tracker):
+        if tensor is not None:
+            digest.update(tensor.view(torch.uint8).numpy().data)
     return digest.hexdigest()
 
 
-class JointRound(Round):
+def _beta_of(state: SharedState) -> float:
+    return 0.0 if state.beta is None else float(state.beta)
+
+
+class JointRound(RoundWithState):
     """The joint rounds of `dpsgd`, for one peer."""
 
     @cached_property
@@ -139,33 +125,33 @@ class JointRound(Round):
         return lambda block: views[block.index]
 
     def reference(self) -> Reference:
-        """Return r, which is valid until the joint model changes. The memory must have z."""
-        memory = self.algorithm.memory
-        momentum = self.blocks.array(memory["momentum"]) if self._beta else None
-        return Reference(self.blocks.array(memory[START]), momentum, self._beta)
+        """Return r, which is valid until the joint model changes. The state must have z."""
+        start = self.blocks.array(self.start)
+        shared = self.shared
+        beta = _beta_of(shared)
+        if shared.momentum is None or not beta:
+            return Reference(start, None, beta)
+        return Reference(start, self.blocks.array(shared.momentum), beta)
 
     def last_tracker(self) -> Callable[[Block], Halves]:
         """Return a function that reads a block of the last mean tracker, or zeros without one."""
-        if LAST_TRACKER not in self.algorithm.memory:
+        if (tracker := self.shared.last_tracker) is None:
             return lambda block: ZEROS.view(numpy.uint16)[: block.size]
-        last = self.blocks.array(self.algorithm.memory[LAST_TRACKER])
+        last = self.blocks.array(tracker)
         return lambda block: last[block.part]
 
-    def use_state(self, state: Memory) -> None:
-        """Replace the part of the memory that is the same at all members."""
-        self.algorithm.memory = {START: state[START]}
-
-    @property
-    def _beta(self) -> float:
-        return float(self.algorithm.memory.get("beta", 0.0))
+    def use_state(self, shared: SharedState) -> None:
+        """Change to the state of another joint model, and drop the remainder."""
+        self.reset(SharedState(start=shared.start), OwnState())
 
     def apply_joint(self, mean: JointMean, round: int) -> None:
         """Update the joint model and the own model from a round's mean."""
-        memory = self.algorithm.memory
-        start = memory[START] if START in memory else torch.zeros(1, self.weight_count)
+        start = self.shared.start
+        if start is None:
+            start = torch.zeros(1, self.weight_count)
         joint = self.blocks.array(start)
         self.mix_model(mean, lambda block, mixed: numpy.copyto(joint[block.part], mixed))
-        self.algorithm.memory = {START: start}
+        self.reset(SharedState(start=start), OwnState(remainder=self.own.remainder))
 
     def apply_entry(self, mean: JointMean, round: int) -> None:
         """Like `apply_joint`, for a mean that is the same at all members."""
@@ -193,46 +179,42 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         """Return a function that computes a block of this peer's tracker. It is valid until the
         correction changes."""
         gradient = self.blocks.array(self._gradient())
-        correction = self.blocks.array(self._history()["correction"])
+        correction = self.blocks.array(self._correction_and_momentum()[0])
         return lambda block: kernels.tracker_of(
             _contiguous(gradient, block), _contiguous(correction, block), KEPT
         )
 
-    def use_state(self, state: Memory) -> None:
-        """Take the members' common `state`, and keep this peer's own entries."""
-        memory = self.algorithm.memory
-        own = {name: memory[name] for name in (*OWN, *OF_THE_MESSAGE, "round") if name in memory}
-        # `scaffold` rejects a gradient that is far above the earlier ones' "norm". These may have
+    def use_state(self, shared: SharedState) -> None:
+        """Also keep this peer's correction, its damping and its message."""
+        # `scaffold` rejects a gradient whose norm is far above the earlier ones. These may have
         # shrunk while this peer trained alone, so forget that norm.
-        own.pop("norm", None)
-        memory = {"beta": torch.zeros(1, 1, dtype=CORRECTION_DTYPE)} | own | state
-        for name in HISTORY:  # `ScaffoldRound` needs both the correction and the momentum
-            if name not in memory:
-                memory[name] = torch.zeros_like(state[START], dtype=CORRECTION_DTYPE)
-        self.algorithm.memory = memory
+        own = replace(self.own, norm=None, remainder=None, ahead_change=None, is_shortened=None)
+        zeros = partial(torch.zeros, 1, dtype=CORRECTION_DTYPE)
+        if shared.momentum is None:
+            shared = replace(shared, momentum=zeros(self.weight_count), beta=zeros(1))
+        if own.correction is None:
+            own = replace(own, correction=zeros(self.weight_count))
+        self.reset(shared, own)
 
     def apply_joint(self, mean: JointMean, round: int) -> None:
         """Update the joint model, the own model, the correction and the momentum."""
-        algorithm = self.algorithm
         self.update(_CompiledPasses(self, mean))
+        self.own = replace(self.own, round=torch.tensor([[round]]))
         if mean.is_new_model:  # the members' shared state may have differed, so it begins anew
-            memory = algorithm.memory
-            algorithm.memory = {name: memory[name] for name in (*OWN, START) if name in memory}
-            algorithm.memory |= {name: memory[name].zero_() for name in ("momentum", "beta")}
-        algorithm.memory["round"] = torch.tensor([[round]])
+            _, momentum = self._correction_and_momentum()
+            shared = SharedState(self.start, momentum.zero_(), beta=momentum.new_zeros(1, 1))
+            self.reset(shared, replace(self.own, ahead_change=None))
 
     def apply_entry(self, mean: JointMean, round: int) -> None:
         """Also keep the mean tracker."""
-        algorithm = self.algorithm
-        last = algorithm.memory.get(LAST_TRACKER)
-        # Beta depends on this sample. So take it from the joint state, which the digest covers.
-        algorithm.memory = without(algorithm.memory, "mean_gradient")
-        if last is not None:
-            algorithm.memory["mean_gradient"] = sample_of(last)
+        last = self.shared.last_tracker
+        # Beta depends on this sample. So take it from the last tracker, which the digest covers.
+        self.shared = replace(self.shared, mean_gradient=None if last is None else sample_of(last))
         self.apply_joint(mean, round)
         # `update` has left the mean tracker in the lookahead's buffer.
         tracker = self._weights_in(self._corrector.correction_buffers().lookahead)
-        algorithm.memory[LAST_TRACKER] = tracker.clone() if last is None else last.copy_(tracker)
+        tracker = tracker.clone() if last is None else last.copy_(tracker)
+        self.shared = replace(self.shared, last_tracker=tracker)
 
 
 class _CompiledPasses:

@@ -16,6 +16,7 @@ the mixed model's last move (Nesterov's method; Douillard et al., "DiLoCo", 2023
 follows the mixed model, so it has no owner's bias. The repeated move, the lookahead, is made in the
 next round's first step. So a mixed model is a plain average, and keeps the bounds that a script
 clamps to. `scaffold_outer` chooses beta, and the damping that shortens the change of a round.
+`scaffold_state` has what a peer keeps from round to round.
 
 Rules kept here:
 - d comes from real gradients, and is divided by the steps that were really taken;
@@ -31,6 +32,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from dataclasses import replace
 from functools import lru_cache, partial
 
 import torch
@@ -38,8 +40,8 @@ from torch import Tensor
 from torch.nn.functional import pad
 
 from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read, shifted
-from learner.algorithms.base import Algorithm, Memory, is_built_in
-from learner.algorithms.round import Round, edit_pieces, places
+from learner.algorithms.base import Algorithm, is_built_in
+from learner.algorithms.round import edit_pieces, places
 from learner.algorithms.scaffold_gains import Gains
 from learner.algorithms.scaffold_outer import (
     MIN_DAMPING,
@@ -49,6 +51,7 @@ from learner.algorithms.scaffold_outer import (
     shorten,
 )
 from learner.algorithms.scaffold_passes import KEPT, Passes, Vectors, WholePasses, norm_of
+from learner.algorithms.scaffold_state import OwnState, RoundWithState, SharedState, upgraded
 from learner.job import settings as job
 from learner.job.damping import UNKNOWN
 from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, TRAINED_MODEL, exact
@@ -74,31 +77,6 @@ MAX_AGE = 2  # the rounds for which a correction stays valid, so that it outlast
 ALONE = 2**-8
 SHARE_ERROR = 1e-4  # the rounding error allowed in a sum of mixing weights
 TINY = torch.finfo(torch.float32).tiny  # added to avoid log(0) and division by 0
-
-# The entries of the algorithm's memory. Those of HISTORY have one value for each of the w exchanged
-# weights, bfloat16 [n, w]; they begin at zero:
-# - "correction": c, before the cap and the gain;
-# - "momentum": the move of the mixed model in the last round, or 0 where it led uphill.
-# The other entries are:
-# - "capped", [n, trained]: c after the cap and the gain, which the steps add to their gradients.
-#   `trained` also counts the weights that are not exchanged;
-# - "beta", bfloat16 [n, 1]. Its few bits hide most rounding differences between processors;
-# - "damping", [n, 1]: the s that this peer announces (`learner.job.damping`);
-# - "step_factor", [n, 1]: what the next turn's change is multiplied by. That is s, but 1 at a peer
-#   that is alone, and the partners' s at a peer without gradients;
-# - "mean_gradient": a sample of the last mean tracker;
-# - "last_tracker": all of it, only after a sliced exchange (`learner.algorithms.joint`);
-# - "norm", [n, 1]: the norm with which the next mean gradient is compared;
-# - "round", [n, 1]: the last round that had a gradient;
-# - "start": the weights at the start of the round, until `apply`;
-# - "is_shortened": from `_shorten` until `apply`, so that a resumed round is not shortened twice;
-# - "ahead.change": the change made by steps of the next round that were taken during the exchange;
-# - the entries of OF_THE_MESSAGE.
-HISTORY = ("correction", "momentum")
-# The memory has these entries only from `snapshot` to `apply`. "gradient" is d, and "has_tracker"
-# is 1 or 0 for each peer. `use_damping` sets "agreed_damping". "tracker" occurs only in checkpoints
-# of release 0.5.0.
-OF_THE_MESSAGE = ("gradient", "has_tracker", "agreed_damping", "tracker")
 
 
 class Scaffold(Algorithm):
@@ -145,12 +123,13 @@ class Scaffold(Algorithm):
             return state | {
                 name: state[name].clone() for name in state if name.startswith("memory.")
             }
-        return without(state, "memory.gradient")  # a resumed round does not read it
+        state.pop("memory.gradient", None)  # a resumed round does not read it
+        return state
 
     def restore(self, state: dict[str, Tensor]) -> None:
         super().restore(state)
         # The tensors will be changed in place, and may be views of a checkpoint's file.
-        self.memory = _upgraded({name: tensor.clone() for name, tensor in self.memory.items()})
+        self.memory = upgraded({name: tensor.clone() for name, tensor in self.memory.items()})
 
     def savepoint(self, *, mixes: bool) -> Callable[[], None]:
         if mixes or self.trainer.fails_unchanged or not is_built_in(self):
@@ -160,7 +139,7 @@ class Scaffold(Algorithm):
         return partial(self.restore, super().state())
 
 
-class ScaffoldRound(Round):
+class ScaffoldRound(RoundWithState):
     """Runs the rounds of `scaffold`, piece by piece. A message is:
 
         | weights | averaged buffers | 1 if there is a tracker, else 0 | log ‖t‖, or 0 | tracker t |
@@ -190,7 +169,7 @@ class ScaffoldRound(Round):
         self._begin(first_round=round - span + 1)
         self._corrector.correct_by(self._correction())
         is_damped = bool((step_factor_of(algorithm) < 1).any())
-        is_due = is_damped and "is_shortened" not in algorithm.memory
+        is_due = is_damped and self.own.is_shortened is None
         with self._corrector.editing_result(self._shorten if is_due else None):
             # The method is private because a public name could clash with one in a user's class.
             algorithm._take_steps()  # noqa: SLF001
@@ -203,7 +182,7 @@ class ScaffoldRound(Round):
             count = len(algorithm.scalars) + self.weight_count
             return Chain([*model, (count, torch.zeros(()).expand(len(algorithm.x), count))])
         has_tracker = self._keep_gradient(gradient, round)
-        tracker = self._own_tracker()
+        tracker = self._own_tracker(has_tracker)
         norm = norm_of(tracker[part] for part in pieces(0, self.weight_count))
         log_norm = has_tracker * (norm + TINY).log()
         # A derived class's own scalars come first, and are filled with zeros here.
@@ -216,8 +195,9 @@ class ScaffoldRound(Round):
         has left out, as without a gradient in the first step, gets a part of it here.
         """
         algorithm = self.algorithm
-        start = algorithm.memory["start"].cpu()
-        momentum = self._history()["momentum"]
+        start = self.start.cpu()
+        _, momentum = self._correction_and_momentum()
+        damping = step_factor_of(algorithm)
         beta = self._beta_by_peer()
         for place, x in edit_pieces(algorithm.trainer, self.weight_ranges):
             shorten(
@@ -225,38 +205,39 @@ class ScaffoldRound(Round):
                 start=start[:, place.in_message],
                 lookahead=beta * momentum[:, place.in_message].float(),
                 gradient=None if gradient is None else gradient[:, place.in_model].cpu(),
-                damping=step_factor_of(algorithm),
+                damping=damping,
             )
-        algorithm.memory = algorithm.memory | {"is_shortened": torch.ones(len(start), 1)}
+        self.own = replace(self.own, is_shortened=torch.ones(len(start), 1))
 
     def _begin(self, first_round: int) -> None:
-        """Drop what is out of date from the memory, and store the round's "start"."""
-        memory = without(self.algorithm.memory, *OF_THE_MESSAGE)
-        ahead_change = memory.pop("ahead.change", None)
-        if "round" in memory:
-            age = first_round - int(memory["round"][0])
+        """Drop what is out of date from the memory, and store the round's start."""
+        own = self.own
+        self.own = replace(own.without_message(), ahead_change=None)
+        if own.round is not None:
+            age = first_round - int(own.round[0])
             if not 0 <= age <= MAX_AGE:  # negative if the peer has gone back to an earlier round
-                memory = {}
-        is_resumed = "start" in memory  # the round has begun before, and comes from a checkpoint
-        if not is_resumed:
-            memory["start"] = self._copy_weights()
-            # Steps that were taken during the last exchange are in the weights already. They belong
-            # to this round's move, so the round starts from the weights without them.
-            if ahead_change is not None:
-                memory["start"] -= ahead_change
-        self.algorithm.memory = memory
+                self.reset(SharedState(), OwnState())
+        if self.shared.start is not None:  # from a joint model, or from a checkpoint of this round
+            return
+        start = self._copy_weights()
+        # Steps that were taken during the last exchange are in the weights already. They belong to
+        # this round's move, so the round starts from the weights without them.
+        if own.ahead_change is not None:
+            start -= own.ahead_change
+        self.shared = replace(self.shared, start=start)
 
     def _correction(self) -> Correction | None:
         """Fill the trainer's buffers with what the steps add to their gradients and weights."""
-        memory = self.algorithm.memory
-        if "capped" not in memory:  # no exchange has produced a correction yet
+        capped = self.own.capped
+        beta = self.shared.beta
+        if capped is None or beta is None:  # no exchange has produced a correction yet
             return None
         buffers = self._corrector.correction_buffers()
-        buffers.gradient.copy_(memory["capped"])  # usually the same tensor, which costs nothing
-        history = self._history()
+        buffers.gradient.copy_(capped)  # usually the same tensor, which costs nothing
+        _, momentum = self._correction_and_momentum()
         for place in places(self.weight_ranges):
-            momentum = history["momentum"][:, place.in_message]
-            torch.mul(memory["beta"].cpu(), momentum, out=buffers.lookahead[:, place.in_model])
+            lookahead = buffers.lookahead[:, place.in_model]
+            torch.mul(beta.cpu(), momentum[:, place.in_message], out=lookahead)
         return buffers
 
     def _keep_gradient(self, gradient: Tensor, round: int) -> Tensor:
@@ -269,23 +250,24 @@ class ScaffoldRound(Round):
         gradient = self._weights_in(gradient)
         norm = norm_of([gradient]).nan_to_num(math.inf, math.inf)
         # Without an earlier norm above 0, the gradient is compared with itself, and so passes.
-        reference_norm = self.algorithm.memory.get("norm", norm).cpu()
+        reference_norm = _or(self.own.norm, norm).cpu()
         reference_norm = torch.where(reference_norm > 0, reference_norm, norm)
         is_sound = norm.isfinite() & (norm <= MAX_JUMP * reference_norm)
         has_tracker = is_sound.to(gradient.dtype)
-        self.algorithm.memory = self.algorithm.memory | {
-            "gradient": gradient if is_sound.all() else gradient.where(is_sound, 0.0),
-            "has_tracker": has_tracker,
-            "norm": torch.minimum(norm, MAX_GROWTH * reference_norm),
-            "round": torch.full((len(gradient), 1), round),
-        }
+        self.own = replace(
+            self.own,
+            gradient=gradient if is_sound.all() else gradient.where(is_sound, 0.0),
+            has_tracker=has_tracker,
+            norm=torch.minimum(norm, MAX_GROWTH * reference_norm),
+            round=torch.full((len(gradient), 1), round),
+        )
         return has_tracker
 
-    def _own_tracker(self) -> Vector:
+    def _own_tracker(self, has_tracker: Tensor) -> Vector:
         """Return t = d + λc, or zeros for a peer whose gradient is not sound."""
-        gradient = self.algorithm.memory["gradient"].cpu()
-        correction_factor = KEPT * self.algorithm.memory["has_tracker"].cpu()
-        correction = self._history()["correction"]
+        gradient = self._gradient()
+        correction_factor = KEPT * has_tracker.cpu()
+        correction, _ = self._correction_and_momentum()
         return Computed(
             lambda part: torch.addcmul(
                 gradient[:, part], correction[:, part].float(), correction_factor
@@ -299,8 +281,7 @@ class ScaffoldRound(Round):
         sent = self._copy_weights()
         self._corrector.correct_by(self._correction())
         self.algorithm.trainer.run(steps)
-        change = self._copy_weights().sub_(sent)
-        self.algorithm.memory = self.algorithm.memory | {"ahead.change": change}
+        self.own = replace(self.own, ahead_change=self._copy_weights().sub_(sent))
 
     # After the exchange.
 
@@ -308,24 +289,22 @@ class ScaffoldRound(Round):
         """Take the model from the `mixed` message, and compute the next round's correction and
         momentum.
         """
-        algorithm = self.algorithm
-        has_gradient_or_correction = bool({"gradient", "correction"} & algorithm.memory.keys())
-        if has_gradient_or_correction:
-            self.update(WholePasses(self, mixed))
-        else:  # a peer without gradients only averages its model, and needs no further memory
+        if self.own.gradient is None and self.own.correction is None:
+            # A peer without gradients only averages its model, and needs no further memory.
             self._put_model(mixed)
-            algorithm.incomplete_rounds = 0
+            self.algorithm.incomplete_rounds = 0
             self._follow_damping()
-        algorithm.memory = without(algorithm.memory, "start", "is_shortened", *OF_THE_MESSAGE)
+        else:
+            self.update(WholePasses(self, mixed))
+        self.shared = replace(self.shared, start=None)
 
     def _follow_damping(self) -> None:
         """Without evidence of its own, use the partners' damping, so that all count alike."""
-        memory = self.algorithm.memory
-        agreed = memory.get("agreed_damping", torch.tensor(UNKNOWN))
-        memory = without(memory, "step_factor")
+        agreed = _or(self.own.agreed_damping, torch.tensor(UNKNOWN))
+        step_factor = None
         if ((agreed > UNKNOWN) & (agreed < 1)).any():
-            memory["step_factor"] = agreed.where(agreed > UNKNOWN, 1.0).clamp(MIN_DAMPING, 1)
-        self.algorithm.memory = memory
+            step_factor = agreed.where(agreed > UNKNOWN, 1.0).clamp(MIN_DAMPING, 1)
+        self.own = replace(self.own.after_mixing(), step_factor=step_factor)
 
     def update(self, passes: Passes) -> None:
         """Run two passes over the weights, and choose the next turn's gains, damping and beta.
@@ -334,8 +313,9 @@ class ScaffoldRound(Round):
         next `snapshot`. The second mixes the model, and updates the correction and the momentum.
         """
         algorithm = self.algorithm
-        memory = algorithm.memory
-        has_tracker = memory.get("has_tracker", torch.zeros(len(algorithm.x), 1)).cpu()
+        shared = self.shared
+        own = self.own
+        has_tracker = _or(own.has_tracker, torch.zeros(len(algorithm.x), 1)).cpu()
         tracker_share = passes.scalar(HAS_GRADIENT)  # the mixing weight of peers with a tracker
 
         # To save memory, Wt is stored in the lookahead's buffer. That is safe, because no step
@@ -351,30 +331,24 @@ class ScaffoldRound(Round):
         is_usable = has_partner & (mean_norm <= MAX_JUMP * typical_norm)
         mean_gradient = mean_gradient.where(is_usable, 0.0)
 
-        history = self._writable_history()
-        lookahead = self._beta_by_peer() * sample_of(history["momentum"])
-        origin = sample_of(memory["start"]) + lookahead  # where the steps have begun
-        vectors = Vectors(
-            start=memory["start"].cpu(),
-            gradient=self._gradient(),
-            mean_tracker=mean_tracker,
-            **history,
-        )
+        vectors = self._vectors(mean_tracker)
+        lookahead = self._beta_by_peer() * sample_of(vectors.momentum)
+        origin = sample_of(vectors.start) + lookahead  # where the steps have begun
         # Without an own tracker or a usable mean, the correction only decays.
         gains = passes.update(vectors, tracker_share * is_usable * has_tracker)
-        self._apply_gains(history["capped"], gains, has_partner)
+        self._apply_gains(vectors.capped, gains, has_partner)
 
         model = sample_of(algorithm.x, self.weight_ranges)
         evidence = Evidence(
             is_usable=is_usable,
             agreement=agreement_of(mean_norm, tracker_share * typical_norm),
             mean_tracker=mean_gradient,
-            last_mean_tracker=memory.get("mean_gradient", torch.zeros_like(model)).cpu(),
+            last_mean_tracker=_or(shared.mean_gradient, torch.zeros_like(model)).cpu(),
             steps_move=model - origin,
             model=model,
         )
         damping, beta = next_damping_and_beta(
-            memory.get("agreed_damping", damping_of(algorithm)),
+            _or(own.agreed_damping, damping_of(algorithm)),
             evidence,
             overlap_share=overlap_share(algorithm.settings),
         )
@@ -382,20 +356,27 @@ class ScaffoldRound(Round):
         # This peer has a tracker (1), but a partner has none (the share is below 1).
         is_incomplete = bool(has_tracker[0] > tracker_share[0] + SHARE_ERROR)
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
-        algorithm.memory = without(memory, "is_shortened", *OF_THE_MESSAGE) | history
-        algorithm.memory |= {
-            "mean_gradient": mean_gradient,
-            "beta": beta.to(history["momentum"].dtype),
-            "damping": damping,
-            "step_factor": damping.where(has_partner & (damping != UNKNOWN), 1.0),
-        }
+        self.shared = replace(
+            shared,
+            momentum=vectors.momentum,
+            beta=beta.to(vectors.momentum.dtype),
+            mean_gradient=mean_gradient,
+        )
+        self.own = replace(
+            own.after_mixing(),
+            correction=vectors.correction,
+            capped=vectors.capped,
+            damping=damping,
+            step_factor=damping.where(has_partner & (damping != UNKNOWN), 1.0),
+        )
 
     def _has_partner(self, passes: Passes, mean_gradient: Tensor, tracker_share: Tensor) -> Tensor:
         """Whether the mean has the tracker of another peer, [n, 1]. `mean_gradient` is a sample."""
         if passes.tracker_count is not None:
             return torch.tensor([[passes.tracker_count > 1]])
         # Only the mean is known. Without a partner, it is the own tracker times its mixing weight.
-        own = KEPT * sample_of(self._history()["correction"]) + sample_of(self._gradient())
+        correction, _ = self._correction_and_momentum()
+        own = KEPT * sample_of(correction) + sample_of(self._gradient())
         change = (mean_gradient - tracker_share * own).norm(dim=1, keepdim=True)
         has_partner: Tensor = change > ALONE * mean_gradient.norm(dim=1, keepdim=True)
         return has_partner
@@ -416,7 +397,7 @@ class ScaffoldRound(Round):
     def _gradient(self) -> Tensor:
         """Return the round's mean gradient d, or a view of zeros if it had none."""
         zeros = torch.zeros(()).expand(len(self.algorithm.x), self.weight_count)
-        return self.algorithm.memory.get("gradient", zeros).cpu()
+        return _or(self.own.gradient, zeros).cpu()
 
     def apply_late(self, share: float | Tensor, sent: Vector, received: Vector) -> None:
         """Like `Round.apply_late`, but mix only the models, not the trackers. `share` is 0 for
@@ -435,7 +416,7 @@ class ScaffoldRound(Round):
         """
 
         def undo() -> None:
-            self.algorithm.memory = {}
+            self.reset(SharedState(), OwnState())
             self._put_model(sent)
 
         return undo
@@ -457,31 +438,37 @@ class ScaffoldRound(Round):
     def _beta_by_peer(self) -> Tensor:
         """Return the factor of this round's lookahead, float32 [n, 1]."""
         zeros = torch.zeros(len(self.algorithm.x), 1)
-        return self.algorithm.memory.get("beta", zeros).to("cpu", torch.float32)
+        return _or(self.shared.beta, zeros).to("cpu", torch.float32)
 
-    def _history(self) -> Memory:
-        """Return the tensors of HISTORY, for reading. Before the first exchange, each is a
-        broadcast view of one zero, which needs no space.
+    def _correction_and_momentum(self) -> tuple[Tensor, Tensor]:
+        """Return both on the CPU, for reading. Before the first exchange, each is a broadcast view
+        of one zero, which needs no space.
         """
-        memory = self.algorithm.memory
-        if "correction" in memory:
-            return {name: memory[name].cpu() for name in HISTORY}
+        correction = self.own.correction
+        momentum = self.shared.momentum
+        if correction is not None and momentum is not None:
+            return correction.cpu(), momentum.cpu()
         like = self._corrector.correction_buffers().gradient  # gives the dtype and n
-        shape = len(like), self.weight_count
-        return {name: like.new_zeros(()).expand(shape) for name in HISTORY}
+        zeros = like.new_zeros(()).expand(len(like), self.weight_count)
+        return zeros, zeros
 
-    def _writable_history(self) -> Memory:
-        """Return the tensors that `apply` changes in place."""
-        history = self._history()
+    def _vectors(self, mean_tracker: Tensor) -> Vectors:
+        """Return the tensors of the second pass, which changes some of them in place."""
+        correction, momentum = self._correction_and_momentum()
         capped = self._corrector.correction_buffers().gradient
         # Copy the tensors if the old ones must stay as they are, or are still views of one zero.
-        are_initial_views = "correction" not in self.algorithm.memory
+        are_initial_views = correction is momentum
         if not self._in_place or are_initial_views:
-            history = {
-                name: old.clone(memory_format=torch.contiguous_format)
-                for name, old in history.items()
-            }
-        return history | {"capped": capped if self._in_place else torch.zeros_like(capped)}
+            correction = correction.clone(memory_format=torch.contiguous_format)
+            momentum = momentum.clone(memory_format=torch.contiguous_format)
+        return Vectors(
+            start=self.start.cpu(),
+            gradient=self._gradient(),
+            correction=correction,
+            momentum=momentum,
+            capped=capped if self._in_place else torch.zeros_like(capped),
+            mean_tracker=mean_tracker,
+        )
 
 
 def are_possible_scalars(has_tracker: float, log_norm: float, *, piece_norm: float) -> bool:
@@ -497,36 +484,29 @@ def are_possible_scalars(has_tracker: float, log_norm: float, *, piece_norm: flo
 
 def damping_of(algorithm: Algorithm) -> Tensor:
     """Return the damping that each peer announces, [n, 1]; UNKNOWN for other algorithms."""
-    return _scalar_of(algorithm, "damping", UNKNOWN)
+    return _scalar_of(algorithm, OwnState.of(algorithm.memory).damping, UNKNOWN)
 
 
 def step_factor_of(algorithm: Algorithm) -> Tensor:
     """Return what the change of each peer's current or next turn is multiplied by, [n, 1]."""
-    return _scalar_of(algorithm, "step_factor", 1.0)
+    return _scalar_of(algorithm, OwnState.of(algorithm.memory).step_factor, 1.0)
 
 
 def use_damping(algorithm: Algorithm, agreed: Tensor) -> None:
     """Before a round is mixed, tell `scaffold` the partners' `agreed` damping, [n, 1]."""
     if isinstance(algorithm, Scaffold):
-        algorithm.memory = algorithm.memory | {"agreed_damping": agreed}
+        own = replace(OwnState.of(algorithm.memory), agreed_damping=agreed)
+        algorithm.memory = own.into(algorithm.memory)
 
 
-def _scalar_of(algorithm: Algorithm, name: str, default: float) -> Tensor:
-    if isinstance(algorithm, Scaffold) and name in algorithm.memory:
-        return algorithm.memory[name].to("cpu", algorithm.x.dtype)
+def _scalar_of(algorithm: Algorithm, stored: Tensor | None, default: float) -> Tensor:
+    if isinstance(algorithm, Scaffold) and stored is not None:
+        return stored.to("cpu", algorithm.x.dtype)
     return torch.full((len(algorithm.x), 1), default, dtype=algorithm.x.dtype)
 
 
-def _upgraded(memory: Memory) -> Memory:
-    """Convert the memory in a checkpoint of an earlier release."""
-    # Up to 0.6.0, each weight had a gain and a beta. The next exchange sets new ones.
-    if "beta" in memory and memory["beta"].shape[1] > 1:
-        memory = without(memory, "gain") | {"beta": torch.zeros_like(memory["beta"][:, :1])}
-    # 0.7.0 has scaled the steps by two factors, unless the optimizer's kind was 0.
-    if "scaling" in memory and memory["scaling"][0, 0]:
-        damping = memory["scaling"][:, 1:3].prod(1, keepdim=True).clamp(MIN_DAMPING, 1)
-        memory = memory | {"damping": damping, "step_factor": damping}
-    return without(memory, "scaling", "limit", "past", "retreat", "beta_limit")
+def _or(stored: Tensor | None, default: Tensor) -> Tensor:
+    return default if stored is None else stored
 
 
 def sample_of(values: Tensor, ranges: Ranges | None = None) -> Tensor:
@@ -545,8 +525,3 @@ def _sampled_columns(ranges: tuple[tuple[int, int], ...], max_count: int) -> Ten
     joined = torch.arange(sampled) * count // max(1, sampled)
     columns: Tensor = joined + (stops - ends)[torch.searchsorted(ends, joined, right=True)]
     return columns
-
-
-def without(memory: Memory, *names: str) -> Memory:
-    """Return a new dictionary without these entries."""
-    return {name: tensor for name, tensor in memory.items() if name not in names}

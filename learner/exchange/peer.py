@@ -21,7 +21,6 @@ from torch import Tensor
 from learner.aggregation.pieces import Vector, dense, first_row
 from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm, is_built_in, takes_steps
-from learner.algorithms.joint import START
 from learner.algorithms.scaffold import Scaffold, use_damping
 from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
@@ -98,8 +97,8 @@ class GossipExchange:
         times, and if they are not kept."""
         if self._kept_weights is not None:
             return self._kept_weights
-        algorithm = self._algorithm
-        return algorithm.memory.get(START) if self._is_unmixed and is_built_in(algorithm) else None
+        has_start = self._is_unmixed and is_built_in(self._algorithm)
+        return self.joint.arithmetic.shared.start if has_start else None
 
     def keep_weights(self) -> None:
         """Before a turn, copy `weights_before_turn`, unless `scaffold` or a joint model has them.
@@ -107,7 +106,9 @@ class GossipExchange:
         algorithm = self._algorithm
         if self._is_async or algorithm.fragments.count > 1 or not takes_steps(algorithm):
             return
-        has_start = isinstance(algorithm, Scaffold) or START in algorithm.memory
+        has_start = (
+            isinstance(algorithm, Scaffold) or self.joint.arithmetic.shared.start is not None
+        )
         if not (has_start and is_built_in(algorithm)) and self._round.weight_ranges:
             self._kept_weights = take_to_cpu(algorithm.x, self._round.weight_ranges)
 

@@ -1,33 +1,26 @@
-"""Keeps the *joint state* in an algorithm's memory: what all members of a history have alike.
+"""Keeps the *joint state*: the `SharedState` of all members of a history, or of a run's start.
 
-That is the joint weights `start`, and with `scaffold` their momentum, its factor beta, and the last
-mean tracker. The *reference* of a member's changes is start + beta · momentum
-(`learner.algorithms.joint`).
+The *reference* of a member's changes is start + beta · momentum (`learner.algorithms.joint`). Only
+`scaffold` has a momentum, so with `dpsgd` the reference equals the joint weights. The neighbours'
+copies begin as that reference too.
 
 An exchange of whole models has the script's weights as they are, so it drops the remainder.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import cached_property
 
 import torch
 from torch import Tensor
 
 from learner.algorithms.base import Algorithm, is_built_in
-from learner.algorithms.joint import LAST_TRACKER, START, JointMean, digest_of, joint_round_of
-from learner.algorithms.scaffold import without
-from learner.errors import LearnerError
+from learner.algorithms.joint import JointMean, digest_of, joint_round_of
+from learner.algorithms.scaffold_state import SharedState
 from learner.exchange.planned_messages import MessageCode
-from learner.exchange.sliced import joint_state
 from learner.kernels.blocks import Floats
 from learner.model.fragments import take_to_cpu
-from learner.protocol.channel import Buffer
-
-# The algorithm's `memory` has the tensors that last from round to round. There, START names the
-# joint weights and REMAINDER the remainder, both float32 [1, w]. Only `scaffold` has a momentum, so
-# with `dpsgd` the reference equals the joint weights.
-REMAINDER = "remainder"
 
 
 class JointModel:
@@ -72,15 +65,15 @@ class JointModel:
         """Let the current weights stand in for a missing joint model."""
         algorithm = self._algorithm
         self._may_be_shared = True
-        if START not in algorithm.memory:
+        if self.arithmetic.shared.start is None:
             start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._weight_count]
-            algorithm.memory = algorithm.memory | {START: start}
+            self.arithmetic.shared = replace(self.arithmetic.shared, start=start)
 
     def drop(self) -> None:
         """Drop the joint model, because a round has ended without it."""
-        algorithm = self._algorithm
-        if is_built_in(algorithm):  # a user's class has no joint model, and may use these names
-            algorithm.memory = without(algorithm.memory, START, REMAINDER, LAST_TRACKER)
+        if is_built_in(self._algorithm):  # a user's class has none, and may use the same names
+            self.arithmetic.shared = replace(self.arithmetic.shared, start=None, last_tracker=None)
+            self.drop_remainder()
         self._may_be_shared = False
         self._weights_of_digest = None
 
@@ -96,57 +89,47 @@ class JointModel:
         The rounds of `neighbour_copies` end here too, because they need the same arithmetic. Their
         mean is not joint: it differs from peer to peer, and has no remainder.
         """
-        remainder = self._algorithm.memory.get(REMAINDER)
         if is_joint:
             self.arithmetic.apply_entry(mean, round)
         else:
-            self._algorithm.memory = without(self._algorithm.memory, LAST_TRACKER)
+            self.arithmetic.shared = replace(self.arithmetic.shared, last_tracker=None)
+            self.drop_remainder()
             self.arithmetic.apply_joint(mean, round)
         self._weights_of_digest = None
         self._may_be_shared = is_joint
-        self._algorithm.memory = without(self._algorithm.memory, REMAINDER)
-        if is_joint and remainder is not None:
-            self._algorithm.memory[REMAINDER] = remainder
 
     @property
     def digest(self) -> str:
         """A checksum of the joint state, or '' if there is no joint model. It does not protect
         against a Byzantine member.
         """
-        if not self._may_be_shared or (start := self._algorithm.memory.get(START)) is None:
+        shared = self.arithmetic.shared
+        if not self._may_be_shared or shared.start is None:
             return ""
         # The cache is valid while the memory has the same tensor. `take_in` changes that tensor in
         # place, and so clears the cache itself.
-        if start is not self._weights_of_digest:
-            self._digest = digest_of(self._algorithm.memory)
-            self._weights_of_digest = start
+        if shared.start is not self._weights_of_digest:
+            self._digest = digest_of(shared)
+            self._weights_of_digest = shared.start
         return self._digest
 
-    def give_state(self, digest: str, trailer: bytes = b"") -> memoryview:
-        """Return the joint state with this digest, and `trailer`. Raises LearnerError (job)."""
-        if not digest or digest != self.digest:
-            raise LearnerError("job", "this peer has another joint model by now")
-        return joint_state.encode(self._algorithm.memory, trailer)
-
-    def take_state(self, digest: str, data: Buffer) -> None:
-        """Change to the joint state with this digest, and drop the remainder. This peer's weights
-        stay. `data` is empty if this peer has that state already. Raises LearnerError (layout)."""
-        if not len(data) and digest == self.digest:
-            self.found()
-            self._algorithm.memory = without(self._algorithm.memory, REMAINDER)
-            return
-        state = joint_state.decode(data, weight_count=self._weight_count, digest=digest)
+    def take_state(self, state: SharedState) -> None:
+        """Change to another joint state, and drop the remainder. This peer's weights stay."""
         self.arithmetic.use_state(state)
         self._may_be_shared = True
 
     @property
     def start(self) -> Floats:
         """The joint weights, [w]."""
-        return self.arithmetic.blocks.array(self._algorithm.memory[START])
+        return self.arithmetic.blocks.array(self.arithmetic.start)
 
     def remainder(self) -> Floats:
         """Return the remainder of this peer's earlier changes, [w], to be updated in place."""
-        algorithm = self._algorithm
-        if REMAINDER not in algorithm.memory:
-            algorithm.memory = algorithm.memory | {REMAINDER: torch.zeros(1, self._weight_count)}
-        return self.arithmetic.blocks.array(algorithm.memory[REMAINDER])
+        arithmetic = self.arithmetic
+        if (remainder := arithmetic.own.remainder) is None:
+            remainder = torch.zeros(1, self._weight_count)
+            arithmetic.own = replace(arithmetic.own, remainder=remainder)
+        return arithmetic.blocks.array(remainder)
+
+    def drop_remainder(self) -> None:
+        self.arithmetic.own = replace(self.arithmetic.own, remainder=None)

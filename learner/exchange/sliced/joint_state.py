@@ -1,45 +1,44 @@
-"""The bytes of the *joint state*: what all members with one joint model have in their memory.
+"""The bytes of a joint model's `SharedState`, which a member gives to one that joins its history.
 
-The entries follow each other in the order of `_layout`, without a header. The length shows how many
+The tensors follow each other in the order of `_layout`, without a header. The length shows how many
 there are: one with `dpsgd` and in a run's first turn, three before the first entry with `scaffold`,
 and otherwise all.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from itertools import accumulate, takewhile
+from itertools import accumulate
 
 import torch
-from torch import Tensor
 
-from learner.algorithms.joint import LAST_TRACKER, START, digest_of
+from learner.algorithms.joint import digest_of
+from learner.algorithms.scaffold_state import SharedState
 from learner.errors import LearnerError
 from learner.protocol.channel import Buffer
 from learner.training.local_training import CORRECTION_DTYPE
 
 
 def _layout(weight_count: int) -> dict[str, tuple[torch.dtype, int]]:
-    """Return each entry's type and length. `learner.algorithms.scaffold` describes them."""
+    """Return the type and the length of each field that is sent."""
     return {
-        START: (torch.float32, weight_count),
+        "start": (torch.float32, weight_count),
         "momentum": (CORRECTION_DTYPE, weight_count),
         "beta": (CORRECTION_DTYPE, 1),
-        LAST_TRACKER: (CORRECTION_DTYPE, weight_count),
+        "last_tracker": (CORRECTION_DTYPE, weight_count),
     }
 
 
-def encode(memory: Mapping[str, Tensor], trailer: bytes) -> memoryview:
-    """Copy the joint state out of an algorithm's memory, and append `trailer`."""
-    layout = _layout(memory[START].numel())
-    parts = [
-        memory[name].to("cpu", layout[name][0]).flatten().view(torch.uint8)
-        for name in takewhile(memory.__contains__, layout)
-    ]
+def encode(state: SharedState, *, weight_count: int, trailer: bytes) -> memoryview:
+    """Copy the state, and append `trailer`."""
+    parts = []
+    for name, (dtype, _) in _layout(weight_count).items():
+        if (tensor := getattr(state, name)) is None:
+            break
+        parts.append(tensor.to("cpu", dtype).flatten().view(torch.uint8))
     return torch.cat([*parts, torch.tensor(list(trailer), dtype=torch.uint8)]).numpy().data
 
 
-def decode(data: Buffer, *, weight_count: int, digest: str) -> dict[str, Tensor]:
+def decode(data: Buffer, *, weight_count: int, digest: str) -> SharedState:
     """The inverse of `encode`. Raises LearnerError (layout) unless the state has this digest."""
     layout = _layout(weight_count)
     sizes = [dtype.itemsize * count for dtype, count in layout.values()]
@@ -49,10 +48,11 @@ def decode(data: Buffer, *, weight_count: int, digest: str) -> dict[str, Tensor]
     parts = torch.split(
         torch.frombuffer(data, dtype=torch.uint8), sizes[: ends.index(len(data)) + 1]
     )
-    state = {
+    tensors = {
         name: part.clone().view(layout[name][0])[None]
         for name, part in zip(layout, parts, strict=False)
     }
-    if digest_of(state) != digest or not all(entry.isfinite().all() for entry in state.values()):
+    state = SharedState(**tensors)
+    if digest_of(state) != digest or not all(part.isfinite().all() for part in tensors.values()):
         raise LearnerError("layout", "this joint state is not the one on which the others agree")
     return state

@@ -25,10 +25,11 @@ from torch import Tensor
 
 from learner.aggregation.pieces import Vector
 from learner.algorithms.joint import JointScaffoldRound
+from learner.errors import LearnerError
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed, WeightedMessage
 from learner.exchange.level_code import Decoded, LevelCode, Read
 from learner.exchange.planned_messages import TRACKER_SHARE
-from learner.exchange.sliced import tracker_code
+from learner.exchange.sliced import joint_state, tracker_code
 from learner.exchange.sliced.joint_model import JointModel
 from learner.exchange.sliced.reducer import Reducer, weights_in
 from learner.exchange.sliced.slice_code import HELD, HIGH, LOW, SliceMessage, Slicing, Summary
@@ -108,8 +109,7 @@ class SlicedExchange:
                 joint.found()
                 return JointStateMoved(joint.digest), NO_PAYLOAD
             case GiveJointState():
-                state = joint.give_state(command.digest, command.trailer)
-                return JointStateMoved(joint.digest), state
+                return JointStateMoved(joint.digest), self._give_state(command)
             case TakeJointState():
                 self._take_state(command, payload[0] if isinstance(payload, tuple) else payload)
                 return JointStateMoved(joint.digest), NO_PAYLOAD
@@ -123,10 +123,23 @@ class SlicedExchange:
             case _:
                 assert_never(command)
 
+    def _give_state(self, command: GiveJointState) -> memoryview:
+        if not command.digest or command.digest != self._joint.digest:
+            raise LearnerError("job", "this peer has another joint model by now")
+        count = self._round.weight_count
+        return joint_state.encode(self._round.shared, weight_count=count, trailer=command.trailer)
+
     def _take_state(self, command: TakeJointState, data: Buffer) -> None:
-        """Change to another history, between a turn and its exchange."""
+        """Change to another history, between a turn and its exchange. `data` is empty if this peer
+        has its joint state already."""
         turn = self._turn
-        self._joint.take_state(command.digest, data)
+        joint = self._joint
+        if not len(data) and command.digest == joint.digest:
+            joint.found()
+            joint.drop_remainder()
+        else:
+            count = self._round.weight_count
+            joint.take_state(joint_state.decode(data, weight_count=count, digest=command.digest))
         self.forget()
         if turn is not None:
             self._turn = _Turn(turn.message) if command.keeps_turn else None

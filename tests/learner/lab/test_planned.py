@@ -5,12 +5,11 @@ from statistics import fmean
 import pytest
 import torch
 
-from learner.algorithms.joint import START
 from learner.errors import LearnerError
 from learner.exchange.peer import GossipExchange
 from learner.exchange.sliced import member as sliced
 from learner.exchange.sliced import reducer
-from learner.exchange.sliced.joint_model import REMAINDER, JointModel
+from learner.exchange.sliced.joint_model import JointModel
 from learner.job.forms import ChangesOfCopy, MixingRow
 from learner.job.plans import Turn
 from learner.kernels import blocks
@@ -42,7 +41,7 @@ def of_reducers(peers, name):
 
 
 def mean_remainder(peers):
-    return sum(group.memory.get(REMAINDER, 0) for group in peers.peer_batches) / len(
+    return sum(group.memory.get("remainder", 0) for group in peers.peer_batches) / len(
         peers.peer_batches
     )
 
@@ -124,7 +123,7 @@ def test_all_have_the_same_joint_model_and_end_with_it(planned, algorithm, chang
     peers = build(planned(algorithm=algorithm, rounds=4, **changes))
     for _ in range(3):
         peers.step()
-        first, *others = (group.memory[START] for group in peers.peer_batches)
+        first, *others = (group.memory["start"] for group in peers.peer_batches)
         assert all(first.equal(other) for other in others)
         assert (peers.shared == peers.shared[0]).all()
     peers.step()
@@ -246,7 +245,7 @@ def test_the_kernels_and_torch_make_the_same_update_apart_from_compression(plann
         assert (compressed[name][0] - whole[name][0]).norm() < 0.3 * whole[name][0].norm(), name
 
 
-@pytest.mark.parametrize("name", [START, REMAINDER, "correction", "momentum"])
+@pytest.mark.parametrize("name", ["start", "remainder", "correction", "momentum"])
 def test_memory_of_another_size_reaches_no_kernel(planned, name):
     peers = build(planned(algorithm={"name": "scaffold"}))
     peers.step()

@@ -5,7 +5,6 @@ import numpy
 import pytest
 import torch
 
-from learner.exchange.sliced.joint_model import REMAINDER
 from learner.exchange.sliced.slice_code import _Encoded
 from learner.lab import build
 from learner.protocol.rounds import Contribution, Mix
@@ -55,7 +54,7 @@ class Members:
         return (self.algorithms[member].x - self.start)[0]
 
     def remainder(self, member):
-        return self.algorithms[member].memory[REMAINDER][0]
+        return self.algorithms[member].memory["remainder"][0]
 
     @property
     def steps(self):
