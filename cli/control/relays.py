@@ -47,8 +47,7 @@ def listed(relays: list[ListedRelay]) -> str:
 
 def added(relay: AddedRelay) -> str:
     """Format the answer of `gossipctl relay add`."""
-    text = f"{relay['name']} relays for this network; tickets from now on work through it"
-    return f"{text}\n{relay['warning']}".rstrip()
+    return f"{relay['name']} relays for this network; tickets from now on work through it"
 
 
 def removed(relay: RemovedRelay) -> str:

@@ -13,7 +13,6 @@ from daemon.api.tickets import PLAIN
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
 from daemon.identity.relays import NotAdded, add_relay
-from daemon.job.posting.member_versions import EARLIER_RELEASES, PROTOCOLS
 from daemon.listening import profile_name
 from daemon.node import Node
 from gossipd.api.relays import AddedRelay, ListedRelay, RemovedRelay
@@ -21,14 +20,7 @@ from gossipd.messages import Message
 from overlay.identity.certificates import read_chain
 from overlay.links.adoption import read_code
 from overlay.transport.websocket import Tcp
-from overlay.wire.entries import MemberEntry
-from overlay.wire.messages import RELAYS_SINCE
 
-OLDER = (
-    "these members are not known to run gossipd 0.4.0 or later, and would send the relay jobs,"
-    " notices and models like any member: {names}. Upgrade gossipd there"
-)
-OLDER_ISSUERS = "; first at {names}: an older issuer would certify the relay as an ordinary member"
 LAST = (
     "no other relay is online, and this peer cannot be dialled. Unless a member can, the sites lose"
     " each other. Add another relay, and send each site a new ticket for gossipctl join"
@@ -52,9 +44,6 @@ async def add(
         code = read_code(relay_code)
     except ValueError as error:
         raise refused(str(error)) from None
-    # Find the older members first. Once the relay is added, members announce their releases anew,
-    # so some are unknown for a while.
-    older = _older_members(node)
     try:
         await add_relay(
             code,
@@ -68,13 +57,7 @@ async def add(
         raise refused(Message.of(error)) from None
     # Store the table of members now, so that the relay is still known after a restart.
     await node.keeper.save(node.overlay.table, node.overlay.network_id)
-    name_of = node.catalogue.name_of
-    names = sorted(name_of(entry.peer_id) for entry in older)
-    issuers = [name_of(r.peer_id) for r in older if read_chain(r.chain).role != "member"]
-    warning = OLDER.format(names=", ".join(names)) if names else ""
-    if issuers:
-        warning += OLDER_ISSUERS.format(names=", ".join(issuers))
-    return {**_described(node, code.relay), "older": names, "warning": warning}
+    return {**_described(node, code.relay), "older": [], "warning": ""}
 
 
 @method("relay.list", read_only=True)
@@ -113,20 +96,3 @@ def _described(node: Node, peer: str) -> ListedRelay:
         "linked": peer in node.overlay.all_links,
         "expires_at": read_chain(entry.chain).expires_at,
     }
-
-
-def _older_members(node: Node) -> list[MemberEntry]:
-    """Return the members, online or not, that may run a release too old to tell a relay from other
-    members.
-    """
-    protocols = node.catalogue.versions.protocols()
-    for peer, release in node.catalogue.versions.known().items():
-        # Add this peer, and the members whose releases PROTOCOLS does not list. Those are newer
-        # than this peer's, and know relays. The exception is the name that the oldest ones share.
-        if release != EARLIER_RELEASES:
-            protocols.setdefault(peer, PROTOCOLS.get(release, RELAYS_SINCE))
-    return [
-        entry
-        for entry in node.overlay.members.entries()
-        if protocols.get(entry.peer_id, 0) < RELAYS_SINCE and not node.is_revoked(entry.peer_id)
-    ]

@@ -40,8 +40,6 @@ OTHERS = 3
 TTL_S = 3600.0
 # The default for a site's ticket. Institutions may take days to read their mail.
 SITE_TTL_S = 14 * 86400.0
-# The first protocol version in which a member forwards a newcomer's request to an issuer.
-PASSES_ON_VERSION = 13
 
 
 @method(
@@ -255,8 +253,7 @@ def _others(node: Node) -> list[str]:
     its ticket to such a neighbour, which forwards the request to an issuer.
     """
     overlay = node.overlay
-    entries = [overlay.members.get(peer) for peer in sorted(overlay.links)
-               if overlay.version_of(peer) >= PASSES_ON_VERSION]  # fmt: skip
+    entries = [overlay.members.get(peer) for peer in sorted(overlay.links)]
     # A neighbour that names `relays` can be reached only through them.
     best = [min(entry.own_addresses, key=_public_first)
             for entry in entries

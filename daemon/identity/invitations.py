@@ -230,7 +230,6 @@ class Registrar:
         """Ask the issuers to show the job to the holder of a ticket that was not made here."""
         issuer_addresses = issuers(self._overlay, "member")[:MAX_ASKED]
         silent = {issuer for issuer, _ in issuer_addresses}  # they have not answered yet
-        denied = None  # the refusal of an issuer whose release is too old for previews
         is_accepted = False
         # The time limit and the lock cover only the search for the ticket's maker. Once the maker
         # has accepted the ticket, both end: a large job takes long to transfer, and peers that join
@@ -256,11 +255,9 @@ class Registrar:
                             raise Denied("busy", reason) from None
                     except Denied as error:
                         silent.discard(issuer)
-                        if error.kind == "older":
-                            denied = error
-                        elif error.kind != "unknown" or is_accepted:
+                        if error.kind != "unknown" or is_accepted:
                             raise
-        raise denied or self._not_found(silent)
+        raise self._not_found(silent)
 
     async def ask_issuers(self, application: Apply) -> Chain:
         """Pass a newcomer's request on to the issuers, and return the certificate chain from the

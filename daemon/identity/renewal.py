@@ -226,10 +226,10 @@ def _why_worse(node: Renewing, offered: Certified, *, must_outlast: bool) -> str
     # ROLES begins with the highest role.
     if ROLES.index(offered.role) > ROLES.index(current.role):
         return f"a certificate of role {offered.role}, and this peer's is {current.role}"
-    if current.site and offered.site != current.site:  # releases before 0.3.0 leave the site out
-        return f"a certificate without the site {current.site}: upgrade gossipd there"
-    if current.is_relay and not offered.is_relay:  # releases before 0.4.0 leave that out
-        return "a certificate that is not a relay's: upgrade gossipd there"
+    if current.site and offered.site != current.site:
+        return f"a certificate without the site {current.site}"
+    if current.is_relay and not offered.is_relay:
+        return "a certificate that is not a relay's"
     # If the current certificate's issuer was revoked, even a shorter certificate is better.
     if must_outlast and offered.expires_at <= current.expires_at and not _has_lost_its_issuer(node):
         return "a certificate that ends no later than the one that this peer has"

@@ -33,9 +33,7 @@ class NoRegistrar:
         self.authority = authority
 
     async def _refuse(self, *arguments: object, **options: object) -> NoReturn:
-        # "older" normally says that a member's release is too old. It is used here because the
-        # caller then tries the other addresses of its ticket.
-        raise Denied("older", "that member is a relay: joining through it needs gossipd 0.4.0")
+        raise Denied("role", "that member is a relay, and no issuer")
 
     admit = _refuse
     ask_issuers = _refuse
@@ -82,7 +80,7 @@ class RelayNode:
         log.log(level, "%s %s", kind, " ".join(f"{key}={value}" for key, value in data.items()))
 
     def note(self, peer: str, body: bytes) -> None:
-        """Drop a note. Only members of older releases send one to a relay."""
+        """Drop a note: a relay takes no part in jobs."""
 
     def linked(self, peer: str) -> None:
         """Do nothing: a relay has nothing to tell a new neighbour."""

@@ -15,10 +15,10 @@ class ListedRelay(TypedDict):
 
 
 class AddedRelay(ListedRelay):
-    """A new relay, and the members that would treat it like any other member."""
+    """A new relay."""
 
-    older: Annotated[list[str], "names of the members that are not known to run 0.4.0 or later"]
-    warning: Annotated[str, "what follows from that, or ''"]
+    older: Annotated[list[str], "always empty"]
+    warning: Annotated[str, "always ''"]
 
 
 class RemovedRelay(TypedDict):

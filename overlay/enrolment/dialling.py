@@ -5,10 +5,6 @@ network's id in the ticket, and closes the connection. The holder then opens a s
 and verifies the member with this authority. If the member is an issuer, the holder sends the
 ticket's secret on that connection. Any other member is asked to forward the connection to an issuer
 (`overlay.links.forwarding`), and cannot read the secret.
-
-Members before protocol version 20 hang up at that request. The holder then connects a third time,
-and sends the secret to the member, which asks the issuers itself. The holder never sends the secret
-to a relay.
 """
 
 from __future__ import annotations
@@ -104,12 +100,9 @@ async def with_member(
                     answer = error
                 except Denied as error:
                     answer = error
-                    if error.kind == "away":  # another member may reach the issuer
-                        is_issuer_away = True
-                    elif error.kind == "older":  # too old for a preview; another member may not be
-                        denied = error
-                    else:
+                    if error.kind != "away":
                         raise
+                    is_issuer_away = True  # another member may reach the issuer
             # A peer of another network is not a final answer: in a private network, a stranger may
             # have the same address.
             elif isinstance(answer, Denied):
@@ -174,15 +167,9 @@ async def _reach_issuer(tcp: Tcp, address: str, context: ssl.SSLContext) -> Peer
     member = await connect(tcp, address, context)
     if _is_issuer(member):
         return member
-    try:
-        stream = await _ask_to_forward(member, address)
-    except ConnectionLost:  # a member before protocol version 20
-        server = await connect(tcp, address, context)
-        is_trusted = not read_chain((server.certificate,)).is_relay
-    else:
-        server = await tls.tls_handshake(stream, context, server_side=False)
-        is_trusted = _is_issuer(server)
-    if not is_trusted:
+    stream = await _ask_to_forward(member, address)
+    server = await tls.tls_handshake(stream, context, server_side=False)
+    if not _is_issuer(server):
         await trio.aclose_forcefully(server.stream)
         raise HandshakeFailed("did not connect this peer with an issuer")
     return server

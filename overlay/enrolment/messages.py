@@ -33,8 +33,7 @@ class Denied(Exception):
     - "malformed": the request is invalid;
     - "authority": the member belongs to another network;
     - "away": the ticket's issuer is not online;
-    - "older", "busy", "job": only for a preview, if the member is too old, is busy, or cannot show
-      that job.
+    - "busy", "job": only for a preview, if the member is busy, or cannot show that job.
     """
 
     def __init__(self, kind: str, reason: str) -> None:
@@ -108,7 +107,7 @@ class Refused(Packed, frozen=True, tag="refused"):
 
 class Ask(Packed, frozen=True, tag="ask"):
     """A ticket's holder asks for a preview of the job named `job`. '' stands for the job that a new
-    member would train. Members before protocol version 18 close the connection.
+    member would train.
     """
 
     secret: bytes
@@ -144,9 +143,7 @@ class JobChunk(Packed, frozen=True, tag="part"):
 
 
 class Forward(Packed, frozen=True, tag="forward"):
-    """Asks the member to forward this connection to an issuer (`overlay.links.forwarding`). Members
-    before protocol version 20 close the connection.
-    """
+    """Asks the member to forward this connection to an issuer (`overlay.links.forwarding`)."""
 
 
 class Forwarded(Packed, frozen=True, tag="forwarded"):

@@ -41,7 +41,6 @@ from overlay.enrolment.messages import (
 )
 from overlay.enrolment.tickets import Ticket
 from overlay.transport.websocket import (
-    ConnectionLost,
     Dialling,
     Tcp,
     WebSocket,
@@ -51,10 +50,6 @@ from overlay.wire.codec import WireError
 M = TypeVar("M")
 
 TRANSFER_S = 180.0  # the largest job over 0.5 Mbit/s takes 134 s
-OLDER = (
-    "the inviting member closed the connection without an answer: it seems to run gossipd 0.1.0,"
-    " which shows its job only to members"
-)
 
 # A function that sends `Accepted`. Call it once, when the ticket is known to be valid.
 Accept = Callable[[], Awaitable[None]]
@@ -121,10 +116,7 @@ async def pass_question_on(network: Dialling, address: str, asked: Ask, accept: 
 async def _ask(socket: WebSocket, asked: Ask, limit: trio.CancelScope) -> None:
     """Send `asked`, wait for `Accepted`, and then extend the time `limit` for the transfer."""
     await socket.send(ENROL.encode(asked))
-    try:
-        await _next(socket, Accepted)
-    except ConnectionLost:
-        raise Denied("older", OLDER) from None
+    await _next(socket, Accepted)
     limit.deadline = trio.current_time() + TRANSFER_S
 
 

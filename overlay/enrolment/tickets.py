@@ -8,7 +8,7 @@ array, and a checksum against copying errors: the first four bytes of
 SHA-256("gossipd ticket" + array).
 
 If the addresses include a relay, the array has `true` as a further element. That makes the ticket
-unreadable for releases before protocol version 20, which would send the secret to the relay.
+unreadable for releases before 0.4.0, which would send the secret to the relay.
 """
 
 from __future__ import annotations
@@ -17,12 +17,11 @@ import base64
 import binascii
 import hashlib
 import re
-from typing import Annotated, Any
+from typing import Any
 
 from overlay.addresses import MAX_ADDRESSES
 from overlay.identity.ids import is_id
-from overlay.wire.codec import Codec, Packed, WireError, since
-from overlay.wire.messages import RELAYS_SINCE
+from overlay.wire.codec import Codec, Packed, WireError
 
 PREFIX = "gossipd-ticket-"
 SECRET_BYTES = 16
@@ -37,7 +36,7 @@ _QUOTED = re.compile(r"^[>\s]+|=$", re.MULTILINE)
 _BETWEEN = re.compile("[\\s\u00ad\u200b-\u200d\ufeff]+")
 
 
-class Ticket(Packed, frozen=True, tag="1"):
+class Ticket(Packed, frozen=True, tag="1", omit_defaults=True):
     """The contents of a ticket. `repr` hides the secret.
 
     - `network`: the network's id, which is the fingerprint of its authority;
@@ -51,7 +50,7 @@ class Ticket(Packed, frozen=True, tag="1"):
     addresses: tuple[str, ...]
     secret: bytes
     expires_at: int
-    names_relay: Annotated[bool, since(RELAYS_SINCE)] = False
+    names_relay: bool = False
 
     def __post_init__(self) -> None:
         if not is_id(self.network) or len(self.secret) != SECRET_BYTES:
@@ -75,9 +74,7 @@ def is_ticket(text: str) -> bool:
 
 def write_ticket(ticket: Ticket) -> str:
     """The ticket as text without spaces."""
-    # Encoding for the version before RELAYS_SINCE (20) leaves out the field `names_relay`.
-    version = RELAYS_SINCE if ticket.names_relay else RELAYS_SINCE - 1
-    return to_text(PREFIX, _CODEC.encode(ticket, version))
+    return to_text(PREFIX, _CODEC.encode(ticket))
 
 
 def to_text(prefix: str, data: bytes) -> str:

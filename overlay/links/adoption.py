@@ -1,7 +1,7 @@
 """Makes a new relay a member of a network, which is called *adoption*.
 
 Other peers join by dialling a member with a ticket, but a relay may be unable to dial any member.
-So an issuer dials the relay, and brings it a certificate (since protocol version 20):
+So an issuer dials the relay, and brings it a certificate:
 
 1. The relay makes a key, and shows a `RelayCode` to its operator. The code is encoded like a ticket
    (`overlay.enrolment.tickets`), with PREFIX. The relay serves TLS 1.3 with a certificate from its

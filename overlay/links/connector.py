@@ -42,7 +42,6 @@ from overlay.wire.messages import (
     CONTROL,
     CONTROL_PATH,
     MAX_CONTROL_BYTES,
-    Hello,
     Refuse,
     Revoked,
     Welcome,
@@ -50,10 +49,6 @@ from overlay.wire.messages import (
 
 log = logging.getLogger("gossipd.overlay")
 
-# Peers before protocol version 12 hang up without an answer if a hello has new fields. So after a
-# hang-up, the next hello is encoded in this old version, which such a peer can answer with the
-# version that it speaks.
-FIRST_VERSION = 5
 # The most targets whose last failure is kept. Beyond that, the oldest is forgotten.
 MAX_FAILURES = 256
 MAX_CAUSES = 3  # the most causes kept for one dial, which may try several addresses and relays
@@ -96,7 +91,6 @@ class Connector:
         self._links = links
         # By address: the calls of `join` that wait for the dial's error, or for the peer's id.
         self._joins: dict[str, list[trio.MemorySendChannel[JoinFailed | str]]] = {}
-        self._hung_up: set[str] = set()  # targets that did not answer the last hello
 
     async def join(self, address: str) -> str:
         """Connect to the peer at `address`; returns its id. Raises JoinFailed. While this peer has
@@ -238,7 +232,8 @@ class Connector:
         # peers that dial each other could otherwise each join the other's network.
         links.adopting += int(adopting)
         try:
-            answer = await self._send_hello(hello, target, socket)
+            await socket.send(CONTROL.encode(hello))
+            answer = CONTROL.decode(await socket.receive())
         finally:
             links.adopting -= int(adopting)
         if isinstance(answer, Refuse):
@@ -257,17 +252,6 @@ class Connector:
         if adopting:
             links.adopt(answer.network)
         return answer, link_id
-
-    async def _send_hello(self, hello: Hello, target: str, socket: WebSocket) -> object:
-        forced_version = FIRST_VERSION if target in self._hung_up else None
-        self._hung_up.discard(target)
-        try:
-            await socket.send(CONTROL.encode(hello, forced_version))
-            return CONTROL.decode(await socket.receive())
-        except ConnectionLost:
-            if forced_version is None:
-                self._hung_up.add(target)
-            raise
 
     def _error_for(self, refuse: Refuse, target: str, verified_id: str) -> Exception:
         """Return the error to raise for a refusal. Tell the owner of a conflict of versions."""

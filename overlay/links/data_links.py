@@ -129,7 +129,6 @@ class DataLinks:
             link.speeds,
             self._resources.allocate,
             has_checksums=not self._links.transport.secured,  # TLS detects damage by itself
-            version=link.version,
         )
         self._links.meter.opened(socket, is_data=True)
         link.attach(data)

@@ -1,6 +1,6 @@
 """Forwards the connection of a joining peer, the caller, to an issuer that it cannot dial.
 
-This works since protocol version 20, on the websocket at ENROL_PATH of a member that is no issuer:
+This works on the websocket at ENROL_PATH of a member that is no issuer:
 
 1. The member sends `Authority`, as always. The caller sends `Forward`, and then waits.
 2. The member opens a connection to a live issuer, trying founders first, and starts no TLS on it.

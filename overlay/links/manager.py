@@ -47,7 +47,6 @@ from overlay.wire.codec import WireError
 from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import (
     CONTROL,
-    RELAYS_SINCE,
     Clock,
     Hello,
     Note,
@@ -282,10 +281,7 @@ class LiveLinks:
     def _needs_data_link(self, link: Link, entry: MemberEntry) -> bool:
         """Whether a new link gets a data link at once. `entry` describes the other peer."""
         me = self.machine.table.me
-        # There is no data link if either end is relay-only, with one exception. A member of an
-        # older version does not know that this peer is relay-only, and asks it for blobs. It would
-        # wait for a data link, so it gets one, on which its requests are declined.
-        if link.is_relay or (is_relay(me.chain) and link.version >= RELAYS_SINCE):
+        if link.is_relay or is_relay(me.chain):
             return False
         # One end with a learner is enough, because a job's leader serves the job's base even if it
         # does not train.

@@ -9,9 +9,8 @@ The receiver checks the Offer before it allocates memory, and sends Finish to en
 A Want may be sent `ahead`, before its blob exists. After a lost link, a transfer continues where it
 was interrupted if the blob has the same digest.
 
-In two cases the sender keeps each upload open until the receiver's Finish:
-- without TLS, the receiver sends Again for each chunk with a wrong CRC, and checks the digest;
-- before protocol version AT_ONCE_SINCE, the sender waits for an Accept before it sends the chunks.
+Without TLS, the receiver sends Again for each chunk with a wrong CRC, and checks the digest. The
+sender then keeps each upload open until the receiver's Finish.
 
 Rules kept here:
 - the task that reads never sends, so two busy ends cannot block each other;
@@ -40,11 +39,8 @@ from overlay.transport.resources import Allocate, new_memory
 from overlay.transport.websocket import ConnectionLost
 from overlay.wire.codec import WireError
 from overlay.wire.messages import (
-    AT_ONCE_SINCE,
     DATA,
-    PROTOCOL_VERSION,
     STRAY,
-    Accept,
     Again,
     Chunk,
     DataHello,
@@ -113,17 +109,14 @@ class DataLink:
         allocate: Allocate = new_memory,
         *,
         has_checksums: bool = True,
-        version: int = PROTOCOL_VERSION,
     ) -> None:
         """`provider` supplies the blobs that the other end requests.
 
         `count(kind)` counts a Want or a STRAY message, and returns a description of the exceeded
         rate limit, or ''. The link writes its measured `speeds` into that object. `allocate` gives
-        the memory for a fetched blob. `has_checksums` is true on a link without TLS. `version` is
-        the link's protocol version.
+        the memory for a fetched blob. `has_checksums` is true on a link without TLS.
         """
         self._has_checksums = has_checksums
-        self._protocol_version = version
         self._socket = socket
         # With these callbacks, the socket receives chunks directly into their blob's memory.
         socket.place = self._place
@@ -186,7 +179,7 @@ class DataLink:
                 raise WireError("a handshake message after the handshake")
             if isinstance(message, Want):
                 self._begin_upload(message, nursery)
-            elif isinstance(message, (Accept, Again, Finish)):
+            elif isinstance(message, (Again, Finish)):
                 self._deliver_to_upload(message)
             else:
                 self._deliver_to_fetch(message)
@@ -216,9 +209,6 @@ class DataLink:
         Raises FetchFailed; Interrupted when the link ends. The caller sets the timeout.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
-        at_once = self._protocol_version >= AT_ONCE_SINCE
-        if ahead and not at_once:
-            raise FetchFailed("this neighbour's version takes no requests ahead")
         if _is_full([fetch.want for fetch in self._fetches.values()], ahead=ahead):
             raise FetchFailed("too many transfers in progress on this link")
         if self.ended.is_set():
@@ -227,7 +217,9 @@ class DataLink:
         # Tell the sender which blob we have a part of, and at which offset to continue.
         digest = b"" if interrupted is None else interrupted.offer.digest
         offset = 0 if interrupted is None else interrupted.resume()
-        want = Want(self._last_request, scope, stream, version, at_once, ahead, digest, offset)
+        want = Want(
+            self._last_request, scope, stream, version, ahead=ahead, digest=digest, offset=offset
+        )
         self._send(want)
         fetch = self._fetches[want.request] = Fetch(want, check, progress, self._send, interrupted)
         try:
@@ -243,15 +235,14 @@ class DataLink:
             del self._fetches[want.request]
             # Break a reference cycle through the traceback, which would keep the blob's memory.
             fetch.failure = None
-        # In these two cases, the sender waits for a Finish.
-        if self._has_checksums or not at_once:
-            self._send(Finish(want.request))
-        if self._has_checksums and await _digest(data) != offer.digest:
-            raise FetchFailed("the blob does not have the offered digest")
+        if self._has_checksums:
+            self._send(Finish(want.request))  # the sender waits for it
+            if await _digest(data) != offer.digest:
+                raise FetchFailed("the blob does not have the offered digest")
         return offer, data
 
     def _send(self, message: DataMessage) -> None:
-        self._sender.send(DATA.encode(message, self._protocol_version))
+        self._sender.send(DATA.encode(message))
 
     def _deliver_to_fetch(self, message: Offer | Decline | Chunk) -> None:
         """Pass a message to its fetch. The first message is the answer: an Offer or a Decline.
@@ -363,14 +354,14 @@ class DataLink:
         digest = await _digest(view) if self._has_checksums else blob.name
         return Offer(want.request, blob.version, blob.layout, len(view), blob.weight, digest), view
 
-    def _deliver_to_upload(self, message: Accept | Again | Finish) -> None:
+    def _deliver_to_upload(self, message: Again | Finish) -> None:
         if (upload := self._uploads.get(message.request)) is None:
             self._check_rate(STRAY)
         elif isinstance(message, Finish):
             self._end_upload(upload)
         else:
-            upload.on_message(message)
-            # `on_message` cancels the upload if an Again names a chunk that does not exist.
+            upload.on_again(message)
+            # `on_again` cancels the upload if an Again names a chunk that does not exist.
             if upload.scope.cancel_called:
                 self._end_upload(upload)
             elif upload.has_messages:

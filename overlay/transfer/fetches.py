@@ -13,7 +13,7 @@ import trio
 from overlay.transfer.assembly import Assembly
 from overlay.transfer.uploads import MAX_RETRIES, STALLED_S
 from overlay.transport.resources import Allocate
-from overlay.wire.messages import Accept, Again, Chunk, DataMessage, Decline, Offer, Want
+from overlay.wire.messages import Again, Chunk, DataMessage, Decline, Offer, Want
 
 Progress = Callable[[int, int], None]
 """Called during a transfer with (received bytes, total bytes)."""
@@ -80,9 +80,6 @@ class Fetch:
             return self.fail(FetchFailed(f"no memory for {answer.size_bytes} bytes: {error}"))
         self.offer = answer
         self.began_s = trio.current_time()
-        # With `at_once`, the sender sends the chunks without waiting for an Accept.
-        if not self.want.at_once and not self.assembly.complete:
-            self.send(Accept(answer.request, self.assembly.resumed_at))
         # A resumed transfer may be complete already.
         return self._finish_or_keep_waiting(self.assembly)
 

@@ -20,7 +20,7 @@ from overlay.transfer.assembly import chunk_at
 from overlay.transport.data_socket import DataSocket, Message
 from overlay.transport.websocket import ConnectionLost
 from overlay.wire.codec import WireError
-from overlay.wire.messages import CHUNK_BYTES, DATA, Accept, Again, Decline, Offer, Want
+from overlay.wire.messages import CHUNK_BYTES, DATA, Again, Decline, Offer, Want
 
 # How many damaged chunks a transfer may request again before it fails.
 MAX_RETRIES = 5
@@ -41,23 +41,21 @@ NO_DATA = memoryview(b"")
 class Upload:
     """The answer to one Want: a Decline, or an Offer and the blob's chunks.
 
-    The chunks follow the Offer at once if the Want says `at_once`, and otherwise after the
-    receiver's Accept. With `has_checksums`, the receiver sends an Again for each damaged chunk.
+    With `has_checksums`, the receiver sends an Again for each damaged chunk.
     """
 
     want: Want
     has_checksums: bool
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)  # cancel it to end the upload
-    # Whether the upload waits for the receiver's Finish, because an Accept or an Again may come.
+    # Whether the upload waits for the receiver's Finish, because an Again may come.
     stays: bool = False
-    began_s: float = 0.0  # when the chunks were allowed to start, on Trio's clock
+    began_s: float = 0.0  # when the chunks were queued, on Trio's clock
     sent_bytes: int = 0  # the bytes of the blob that were handed to the socket
     _is_answered: bool = False  # whether `offer` or `decline` was called
     _answer: Offer | Decline | None = None  # None before the answer is known, and once it is sent
     _data: memoryview = NO_DATA  # the blob
     # Where in the blob each chunk begins that remains to be sent.
     _offsets: deque[int] = field(default_factory=deque)
-    _is_accepted: bool = False  # whether the chunks may be sent
     # How many chunks the receiver has requested again.
     _retries: int = 0
 
@@ -92,20 +90,18 @@ class Upload:
         self._answer = offer
         self._data = data
         self._is_answered = True
-        self.stays = self.has_checksums or not want.at_once
-        if want.at_once:
-            # Continue an interrupted transfer only if the receiver holds a part of this same blob.
-            self._accept(want.offset if want.digest == offer.digest else 0)
+        self.stays = self.has_checksums
+        self.began_s = trio.current_time()
+        # Continue an interrupted transfer only if the receiver holds a part of this same blob.
+        start = want.offset if want.digest == offer.digest else 0
+        self._offsets.extend(range(start, len(data), CHUNK_BYTES))
 
-    def on_message(self, message: Accept | Again) -> None:
-        """Queue the chunks that the receiver asks for. Raises WireError if it asks too often."""
-        if isinstance(message, Accept):
-            self._accept(message.offset)
-            return
+    def on_again(self, message: Again) -> None:
+        """Queue the chunk that the receiver asks for. Raises WireError if it asks too often."""
         self._retries += 1
         if self._retries > MAX_RETRIES:
             raise WireError(f"requested more than {MAX_RETRIES} chunks again")
-        if self._is_accepted and 0 <= message.offset < len(self._data):
+        if 0 <= message.offset < len(self._data):
             self._offsets.append(message.offset)
         else:
             self.scope.cancel()  # the receiver cannot have received such a chunk
@@ -120,16 +116,6 @@ class Upload:
         header, payload = chunk_at(request, self._data, offset, has_checksums=self.has_checksums)
         self.sent_bytes += len(payload)
         return header, payload
-
-    def _accept(self, offset: int) -> None:
-        """Queue the blob's chunks from `offset` on. Raises WireError for an Accept out of order."""
-        if self._is_accepted:
-            raise WireError("accepted twice")
-        if not self._is_answered:
-            raise WireError("accepted before the offer")
-        self._is_accepted = True
-        self.began_s = trio.current_time()
-        self._offsets.extend(range(offset, len(self._data), CHUNK_BYTES))
 
 
 class Sender:

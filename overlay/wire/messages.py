@@ -4,17 +4,15 @@ A control link carries the messages of `CONTROL`. Each has at most 64 KiB, so a 
 waits behind a large message. A data link carries the messages of `DATA`, which transfer blobs in
 chunks. The messages of `RELAY` are between a peer and a relay.
 
-A field with `since(n)` exists from protocol version n on. The fields `record` and `records` hold
-member entries. A `Text` is a string of limited length.
+The fields `record` and `records` hold member entries. A `Text` is a string of limited length.
 """
 
 from __future__ import annotations
 
 import ipaddress
-from typing import Annotated
 
 from overlay.identity.ids import is_id
-from overlay.wire.codec import Codec, Packed, Text, since
+from overlay.wire.codec import Codec, Packed, Text
 from overlay.wire.entries import Fate, MemberEntry, Vote, check_word
 from overlay.wire.revocation import Revocation
 
@@ -25,10 +23,6 @@ PROTOCOL_VERSION = 26
 # `codec.since`, and send no new kind of message on a link of an older version.
 OLDEST_VERSION = 25
 OLDEST_RELEASE = "0.8.0"  # the first release that speaks OLDEST_VERSION
-# Since this version, chunks follow their Offer without an Accept, and a Want may be sent ahead.
-AT_ONCE_SINCE = 18
-# Since this version, members recognize relay-only members, and forward new peers to issuers.
-RELAYS_SINCE = 20
 SUBPROTOCOL = "gossipd.1"
 CONTROL_PATH = "/control"
 DATA_PATH = "/data"
@@ -86,9 +80,9 @@ class Hello(Packed, frozen=True, tag="hello", forbid_unknown_fields=False):
     # None unless the sender has no network yet.
     candidacy: Candidacy | None
     # Whether it relays for other members.
-    relays: Annotated[bool, since(12)] = False
+    relays: bool = False
     # The oldest protocol version that the sender speaks; 0 if it speaks only `version`.
-    oldest: Annotated[int, since(12)] = 0
+    oldest: int = 0
 
     def __post_init__(self) -> None:
         _check_greeting(self.network, self.instance, self.digest)
@@ -230,7 +224,7 @@ class Note(Packed, frozen=True, tag="note"):
 
 
 # On a data link. Here, the *sender* is the peer that has the blob, and the *receiver* wants it.
-# A transfer is: Want, then Offer or Decline, perhaps Accept, the Chunks, and perhaps Finish.
+# A transfer is: Want, then Offer or Decline, the Chunks, and perhaps Finish.
 
 
 class DataHello(Packed, frozen=True, tag="hello"):
@@ -251,19 +245,18 @@ class Want(Packed, frozen=True, tag="want"):
     """Requests a blob: the one with this `version` in the `stream` of the job `scope`. Version −1
     means the newest. `request` is a number that all messages of this transfer repeat.
 
-    With `at_once`, the sender sends the chunks without waiting for an Accept. It starts at `offset`
-    if the blob has this `digest`, which resumes an interrupted transfer. With `ahead`, a version
-    that does not exist yet is sent as soon as it exists.
+    The sender starts at `offset` if the blob has this `digest`, which resumes an interrupted
+    transfer. With `ahead`, a version that does not exist yet is sent as soon as it exists.
     """
 
     request: int
     scope: Text
     stream: Text
     version: int
-    at_once: Annotated[bool, since(AT_ONCE_SINCE)] = False
-    ahead: Annotated[bool, since(AT_ONCE_SINCE)] = False
-    digest: Annotated[bytes, since(AT_ONCE_SINCE)] = b""
-    offset: Annotated[int, since(AT_ONCE_SINCE)] = 0
+    at_once: bool = True  # not read; 0.8.0 sends no chunks without it
+    ahead: bool = False
+    digest: bytes = b""
+    offset: int = 0
 
     def __post_init__(self) -> None:
         if len(self.digest) not in (0, 16):
@@ -302,17 +295,6 @@ class Decline(Packed, frozen=True, tag="decline"):
 
     request: int
     reason: Text
-
-
-class Accept(Packed, frozen=True, tag="accept"):
-    """Asks for the offered blob's chunks from `offset` on, which must be the start of a chunk."""
-
-    request: int
-    offset: int = 0
-
-    def __post_init__(self) -> None:
-        if not 0 <= self.offset < 2**40 or self.offset % CHUNK_BYTES:
-            raise ValueError("no chunk begins there")
 
 
 class Chunk(Packed, frozen=True, tag="chunk"):
@@ -394,7 +376,7 @@ class Busy(Packed, frozen=True, tag="busy"):
 # The messages about membership, which the overlay's machine handles.
 LinkMessage = Heartbeat | News | SyncRequest | SyncPage | Revoked
 ControlMessage = Hello | Welcome | Refuse | LinkMessage | Clock | Ring | Note
-DataMessage = Want | Offer | Decline | Accept | Chunk | Again | Finish
+DataMessage = Want | Offer | Decline | Chunk | Again | Finish
 
 CONTROL = Codec(ControlMessage, max_bytes=MAX_CONTROL_BYTES)
 RELAY = Codec(Call | Pick | Joined | Meet | Busy, max_bytes=1024)

@@ -26,7 +26,6 @@ from overlay.wire.codec import Codec, WireError
 from overlay.wire.messages import (
     CONTROL,
     DATA,
-    Accept,
     Again,
     Chunk,
     DataHello,
@@ -85,7 +84,7 @@ def _decoding(codec: Codec) -> Callable[[bytes], Awaitable[None]]:
 
 DATA_MESSAGES: tuple[Any, ...] = (
     DataHello(bytes(16)), DataWelcome(), Want(1, "3-1f", "round", -1), Decline(1, "no"),
-    Offer(1, 5, "layout", 2600, 100, bytes(16)), Accept(1), Chunk(1, 0, 7, bytes(50)), Again(1, 0),
+    Offer(1, 5, "layout", 2600, 100, bytes(16)), Chunk(1, 0, 7, bytes(50)), Again(1, 0),
     Finish(1),
 )  # fmt: skip
 

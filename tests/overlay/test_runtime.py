@@ -394,41 +394,14 @@ def test_a_peer_of_the_first_release_learns_that_it_is_too_old(run_cluster, memb
     async def scenario(cluster):
         one, old = await cluster.start(0), member(7, name="old")
         async with connect(cluster, one) as socket:
-            await socket.send(wire.CONTROL.encode(hello(cluster, old, version=5), 5))
+            fields = msgpack.unpackb(wire.CONTROL.encode(hello(cluster, old, version=5)))
+            await socket.send(msgpack.packb(fields[: 1 + 7]))
             answer = await receive(socket)
         assert answer.kind == "version"
         assert answer.reason.endswith("version 5: upgrade gossipd at old to 0.8.0 or later")
         (conflict,) = one.overlay.version_conflicts()
         assert (conflict.peer, conflict.newest) == (old.peer_id, 5)
         assert [data["name"] for _, data in one.listener.kinds("peer.incompatible")] == ["old"]
-
-    run_cluster(scenario)
-
-
-def test_a_peer_that_hangs_up_on_new_fields_is_asked_for_its_version(run_cluster):
-    hellos = []
-
-    async def old_peer(stream):
-        with suppress(HandshakeFailed, ConnectionLost):
-            async with wire_server(stream) as socket:
-                hellos.append(len(msgpack.unpackb(await socket.receive())))
-                if hellos[-1] == 1 + 7:
-                    refuse = wire.Refuse("version", "this peer speaks protocol version 5")
-                    await socket.send(wire.CONTROL.encode(refuse))
-
-    async def scenario(cluster):
-        one = await cluster.start(0)
-        async with trio.open_nursery() as nursery:
-            await nursery.start(cluster.streams.listen, "old:1", old_peer)
-            with pytest.raises(JoinFailed) as failure:
-                await one.overlay.join("ws://old:1")
-            assert failure.value.kind == "unreachable"
-            with pytest.raises(JoinFailed, match="protocol version 5"):
-                await one.overlay.join("ws://old:1")
-            (conflict,) = one.overlay.version_conflicts()
-            assert conflict.remedy == "upgrade gossipd at ws://old:1 to 0.8.0 or later"
-            nursery.cancel_scope.cancel()
-        assert hellos[0] > hellos[1] == 1 + 7
 
     run_cluster(scenario)
 
@@ -828,7 +801,7 @@ def misbehaved_peers(cluster, peer):
     [
         b"", b"\xc1", bytes(1000), b"\x91\xa2hb", b"\x92\xa2hb\xff",
         wire.CONTROL.encode(wire.Refuse("again", "and again")),
-        wire.DATA.encode(wire.Accept(1)),
+        wire.DATA.encode(wire.Finish(1)),
         bytes(wire.MAX_CONTROL_BYTES + 1),
     ],
 )  # fmt: skip

@@ -46,7 +46,6 @@ from overlay.wire.messages import (
     DATA_PATH,
     PROTOCOL_VERSION,
     SUBPROTOCOL,
-    Accept,
     Chunk,
     DataHello,
     DataWelcome,
@@ -487,10 +486,8 @@ class Saboteur:
                     await self._data.send(DATA.encode(Finish(message.request)))
                 case Want():
                     await self._offer(message)
-                    if message.at_once and message.request in self._wanted:
+                    if message.request in self._wanted:
                         await self._chunk(message.request, self._wanted.pop(message.request))
-                case Accept() if message.request in self._wanted:
-                    await self._chunk(message.request, self._wanted.pop(message.request))
 
     async def _offer(self, want):
         true = self._true

@@ -340,13 +340,13 @@ async def test_no_certificate_is_replaced_by_a_worse_one(certified, asked, chang
     assert peer.credentials.chain != before
 
 
-async def test_an_issuer_of_an_earlier_release_cannot_take_a_site_away(certified, asked):
+async def test_an_issuer_cannot_take_a_site_away(certified, asked):
     member = certified("m")
     mine, founder = member.credentials, certified.made["founder"]
     mine.renew(founder.certify(mine.key.public_key(), "member", site="Zurich"))
     member.records.append(Peer.record(founder, "wss://founder:1"))
     for change in (renew, rotate):
-        with pytest.raises(NotRenewed, match="without the site Zurich: upgrade gossipd there"):
+        with pytest.raises(NotRenewed, match="without the site Zurich"):
             await change(member)
     assert mine.site == "Zurich"
 

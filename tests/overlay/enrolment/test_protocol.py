@@ -574,27 +574,6 @@ def test_a_stranger_is_not_asked_for_the_job(
     run_with_issuer(scenario)
 
 
-def test_a_member_of_an_older_release_is_named_or_passed_over(
-    run_with_issuer, authority, registrar, ticket
-):
-    older = RecordingRegistrar(authority, authority.member("issuer"))
-    older.denial = WireError("not a message")
-
-    async def late(stream):
-        await trio.sleep(1)
-        await registrar.serve(stream)
-
-    async def scenario(streams):
-        streams.serving = {ADDRESS: older.serve, "wss://new:1": late}
-        with pytest.raises(Denied, match=r"gossipd 0\.1\.0") as refused:
-            await ask_for_job(streams, ticket)
-        assert refused.value.kind == "older"
-        both = msgspec.structs.replace(ticket, addresses=tuple(streams.serving))
-        assert await ask_for_job(streams, both) == registrar.preview
-
-    run_with_issuer(scenario)
-
-
 def test_a_question_is_passed_on_only_once(run_with_issuer, authority, registrar):
     async def scenario(streams):
         network, accepted = Tls(streams, authority.member().contexts), []

@@ -207,10 +207,10 @@ def test_an_issuer_forwards_no_caller(in_world):
     in_world(scenario)
 
 
-def test_a_relay_that_hangs_up_like_an_older_member_gets_no_secret(in_world):
+def test_a_relay_that_hangs_up_gets_no_secret(in_world):
     async def scenario(world):
         world.streams.serving[ADDRESS] = world.relay.registrar.serve
-        with pytest.raises(Unreachable, match="with an issuer"):
+        with pytest.raises(Unreachable):
             await enrol(world.streams, world.ticket, new_key())
         assert world.relay.registrar.requests == []
 

@@ -12,10 +12,8 @@ from overlay.transfer.data_link import MAX_AHEAD, MAX_REQUESTS, Blob, DataLink, 
 from overlay.transfer.uploads import BLOCKED_S, MAX_QUEUED, MAX_RETRIES, STALLED_S
 from overlay.wire.codec import WireError
 from overlay.wire.messages import (
-    AT_ONCE_SINCE,
     CHUNK_BYTES,
     DATA,
-    Accept,
     Again,
     Chunk,
     DataHello,
@@ -86,8 +84,7 @@ def joined(memory):
 
 @pytest.fixture
 def manual_peer(memory):
-    """manual_peer(): one data link; the test sends and receives the messages at the other end.
-    It speaks the version in which chunks wait for an Accept."""
+    """manual_peer(): one data link; the test sends and receives the messages at the other end."""
 
     class ManualPeer:
         def __init__(self, link, end):
@@ -105,9 +102,7 @@ def manual_peer(memory):
     @asynccontextmanager
     async def open_peer(blobs=None, count=lambda kind: ""):
         ours, theirs = memory.pipes()
-        peer = ManualPeer(
-            DataLink(ours, blobs or Blobs(), count, version=AT_ONCE_SINCE - 1), theirs
-        )
+        peer = ManualPeer(DataLink(ours, blobs or Blobs(), count), theirs)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(peer.run)
             yield peer
@@ -223,7 +218,6 @@ def test_a_newer_want_cancels_the_older_upload(run, manual_peer):
         async with manual_peer(Blobs(model=data)) as peer:
             await peer.send(Want(1, "job", "model", 1))
             await peer.receive()
-            await peer.send(Accept(1))
             for _ in range(3):
                 assert (await peer.receive()).request == 1
             await peer.send(Want(2, "job", "model", 3))
@@ -233,7 +227,6 @@ def test_a_newer_want_cancels_the_older_upload(run, manual_peer):
             assert message.request == 2
             assert len(late) < 9  # the Decline, and chunks that were in the pipe already
             assert [message.request for message in late if isinstance(message, Decline)] == [1]
-            await peer.send(Accept(2))
             chunks = [await peer.receive() for _ in range(20)]
             assert b"".join(chunk.data for chunk in chunks) == data
             assert {chunk.request for chunk in chunks} == {2}
@@ -394,27 +387,23 @@ def test_a_fetch_interrupted_after_its_last_chunk_succeeds_on_the_next_link(run,
     run(main)
 
 
-# Without Accept, and ahead.
+# The messages of a transfer, and requests ahead.
 
 
 @pytest.mark.parametrize(
-    ("version", "has_checksums", "expected"),
-    [
-        (AT_ONCE_SINCE, False, [Want, Offer, Chunk]),
-        (AT_ONCE_SINCE, True, [Want, Offer, Chunk, Finish]),
-        (AT_ONCE_SINCE - 1, False, [Want, Offer, Accept, Chunk, Finish]),
-    ],
+    ("has_checksums", "expected"),
+    [(False, [Want, Offer, Chunk]), (True, [Want, Offer, Chunk, Finish])],
 )
-def test_the_messages_of_a_transfer(run, joined, version, has_checksums, expected):
+def test_the_messages_of_a_transfer(run, joined, has_checksums, expected):
     async def main():
-        options, seen = {"version": version, "has_checksums": has_checksums}, []
+        options, seen = {"has_checksums": has_checksums}, []
         async with joined(Blobs(), Blobs(model=b"abc"), **options) as (link, server, *ends):
             for end in ends:
                 end.tamper = lambda data: seen.append(data) or data
             assert (await link.fetch("job", "model", 1, check=fits))[1] == b"abc"
             await trio.testing.wait_all_tasks_blocked()
             assert [type(DATA.decode(data)) for data in seen] == expected
-            assert len(msgpack.unpackb(seen[0])) == (9 if version >= AT_ONCE_SINCE else 5)
+            assert msgpack.unpackb(seen[0])[5] is True  # 0.8.0 waits without `at_once`
             assert not server._uploads
 
     run(main)
@@ -440,15 +429,14 @@ def test_a_place_is_free_when_the_receiver_has_its_blob(run, joined):
 
 
 @pytest.mark.usefixtures("hashed_at_once")
-@pytest.mark.parametrize("version", [AT_ONCE_SINCE - 1, AT_ONCE_SINCE])
 @pytest.mark.parametrize("is_same", [True, False])
-def test_an_interrupted_transfer_goes_on_if_the_blob_is_the_same(run, joined, version, is_same):
+def test_an_interrupted_transfer_goes_on_if_the_blob_is_the_same(run, joined, is_same):
     async def main():
         data = content(CHUNK_BYTES + 9)
         arrived = Assembly(offer_of(data))
         add(arrived, chunk_of(data, 0))
         data = data if is_same else data[::-1]
-        async with joined(Blobs(), Blobs(model=data), version=version) as (link, _, _, end):
+        async with joined(Blobs(), Blobs(model=data)) as (link, _, _, end):
             end.tamper, seen = flip_first_chunks(0)
             assert (await link.fetch("job", "model", 1, check=fits, interrupted=arrived))[1] == data
             assert seen == [0, CHUNK_BYTES][is_same:]
@@ -484,18 +472,9 @@ def test_too_many_wants_ahead_end_the_link(run, manual_peer):
         blobs.gate = trio.Event()
         async with manual_peer(blobs) as peer:
             for request in range(MAX_AHEAD + 1):
-                await peer.send(Want(request, "job", f"s{request}", 1, at_once=True, ahead=True))
+                await peer.send(Want(request, "job", f"s{request}", 1, ahead=True))
             await trio.testing.wait_all_tasks_blocked()
             assert peer.protocol_error == "too many requests"
-
-    run(main)
-
-
-def test_an_older_peer_is_not_asked_ahead(run, manual_peer):
-    async def main():
-        async with manual_peer() as peer:
-            with pytest.raises(FetchFailed, match="takes no requests ahead"):
-                await peer.link.fetch("job", "model", 1, check=fits, ahead=True)
 
     run(main)
 
@@ -548,7 +527,6 @@ def test_a_blob_without_the_offered_digest_is_refused(run, manual_peer, failing)
             await nursery.start(failing, peer.link)
             want = await peer.receive()
             await peer.send(offer_of(b"abc", want.request))
-            assert await peer.receive() == Accept(want.request)
             await peer.send(chunk_of(b"abd", 0, want.request))
             assert await peer.receive() == Finish(want.request)
 
@@ -577,7 +555,6 @@ def test_an_invalid_chunk_ends_the_link(run, manual_peer, failing, chunk):
             await nursery.start(failing, peer.link)
             await peer.receive()
             await peer.send(offer_of(b"abc"))
-            await peer.receive()
             await peer.send(chunk)
             await trio.testing.wait_all_tasks_blocked()
             assert peer.protocol_error == "a chunk that was not requested"
@@ -592,7 +569,6 @@ def test_a_duplicate_chunk_ends_the_link(run, manual_peer, failing):
             await nursery.start(failing, peer.link)
             await peer.receive()
             await peer.send(offer_of(data))
-            await peer.receive()
             await peer.send(chunk_of(data, 0))
             await peer.send(chunk_of(data, 0))
             await trio.testing.wait_all_tasks_blocked()
@@ -616,7 +592,7 @@ def test_messages_of_unknown_requests_are_ignored(run, manual_peer):
     async def main():
         async with manual_peer(Blobs(model=b"abc")) as peer:
             for message in (
-                Accept(7), Again(7, 0), Finish(7), offer_of(b"x", 7), chunk_of(b"x", 0, 7),
+                Again(7, 0), Finish(7), offer_of(b"x", 7), chunk_of(b"x", 0, 7),
                 Decline(7, "no"),
             ):  # fmt: skip
                 await peer.send(message)
@@ -633,7 +609,6 @@ def test_again_out_of_range_ends_the_upload_only(run, manual_peer, offset):
         async with manual_peer(Blobs(model=b"abc")) as peer:
             await peer.send(Want(1, "job", "model", 1))
             await peer.receive()
-            await peer.send(Accept(1))
             await peer.receive()
             await peer.send(Again(1, offset))
             await peer.send(Want(2, "job", "model", 1))
@@ -671,7 +646,6 @@ def test_a_second_handshake_message_ends_the_link(run, manual_peer, greeting):
     ("message", "kind"),
     [
         (Want(1, "job", "model", 1), Want),
-        (Accept(7), "Stray"),
         (Again(7, 0), "Stray"),
         (Finish(7), "Stray"),
         (Decline(7, "no"), "Stray"),
@@ -706,7 +680,6 @@ def test_messages_of_a_transfer_are_not_counted(run, manual_peer, failing):
         async with manual_peer(Blobs(model=data), lambda kind: counted.append(kind) or "") as peer:
             await peer.send(Want(1, "job", "model", 1))
             await peer.receive()
-            await peer.send(Accept(1))
             for _ in range(3):
                 await peer.receive()
             await peer.send(Again(1, 0))
@@ -718,26 +691,11 @@ def test_messages_of_a_transfer_are_not_counted(run, manual_peer, failing):
     run(main)
 
 
-def test_accepting_twice_ends_the_link(run, manual_peer):
-    async def main():
-        async with manual_peer(Blobs(model=b"abc")) as peer:
-            await peer.send(Want(1, "job", "model", 1))
-            await peer.receive()
-            await peer.send(Accept(1))
-            await peer.receive()
-            await peer.send(Accept(1))
-            await trio.testing.wait_all_tasks_blocked()
-            assert peer.protocol_error == "accepted twice"
-
-    run(main)
-
-
 def test_too_many_repeated_chunks_end_the_link(run, manual_peer):
     async def main():
         async with manual_peer(Blobs(model=b"abc")) as peer:
             await peer.send(Want(1, "job", "model", 1))
             await peer.receive()
-            await peer.send(Accept(1))
             for _ in range(MAX_RETRIES):
                 await peer.receive()
                 await peer.send(Again(1, 0))
@@ -753,15 +711,12 @@ def test_too_many_repeated_chunks_end_the_link(run, manual_peer):
 # Stalled transfers.
 
 
-@pytest.mark.parametrize("accepts", [True, False])
-def test_an_upload_to_a_silent_receiver_ends(run, manual_peer, accepts):
+def test_an_upload_to_a_silent_receiver_ends(run, manual_peer):
     async def main():
         async with manual_peer(Blobs(model=b"abc")) as peer:
             await peer.send(Want(1, "job", "model", 1))
             await peer.receive()
-            if accepts:
-                await peer.send(Accept(1))
-                await peer.receive()
+            await peer.receive()
             await trio.sleep(STALLED_S - 1)
             assert peer.link._uploads
             await trio.sleep(2)
@@ -781,7 +736,6 @@ def test_a_fetch_from_a_stalled_sender_fails(run, manual_peer, failing):
             await peer.receive()
             await trio.sleep(3 * STALLED_S)  # the caller decides how long it waits for the offer
             await peer.send(offer_of(data))
-            await peer.receive()
             for offset in (0, CHUNK_BYTES):
                 await trio.sleep(STALLED_S - 1)
                 await peer.send(chunk_of(data, offset))
@@ -822,8 +776,8 @@ def test_finish_is_sent_before_the_next_want_on_a_busy_link(run, manual_peer):
                 nursery.start_soon(occupy, peer, names)
                 await peer.link.fetch("job", "given up", 1, check=fits)
             nursery.start_soon(lambda: peer.link.fetch("job", "next", 1, check=fits))
-            heard = [await peer.receive() for _ in range(MAX_REQUESTS + 3)]
-            fetches = [m for m in heard if not isinstance(m, Offer)]
+            heard = [await peer.receive() for _ in range(2 * MAX_REQUESTS + 3)]
+            fetches = [m for m in heard if not isinstance(m, Offer | Chunk)]
             assert [type(message) for message in fetches] == [Want, Finish, Want]
             assert fetches[0].request == fetches[1].request
             nursery.cancel_scope.cancel()

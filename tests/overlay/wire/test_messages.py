@@ -89,7 +89,6 @@ DATA_MESSAGES = st.one_of(
         numbers, versions, texts, st.integers(0, 2**40 - 1), st.integers(0, 2**53 - 1), tokens,
     ),
     st.builds(wire.Decline, numbers, texts),
-    st.builds(wire.Accept, numbers),
     st.builds(wire.Chunk, numbers, numbers, st.integers(0, 2**32 - 1), st.binary(max_size=512)),
     st.builds(wire.Again, numbers, numbers),
     st.builds(wire.Finish, numbers),
@@ -130,12 +129,6 @@ def test_an_offer_of_a_version_that_no_round_has_is_refused(version):
     packed[packed.index(77)] = version
     with pytest.raises(WireError):
         wire.DATA.decode(msgpack.packb(packed))
-
-
-def test_a_want_for_an_older_peer_has_the_bytes_of_its_release():
-    want = wire.Want(1, "3-1f", "round", 7, True, True, bytes(16), wire.CHUNK_BYTES)
-    assert wire.DATA.encode(want, 17) == msgpack.packb(["want", 1, "3-1f", "round", 7])
-    assert wire.DATA.decode(wire.DATA.encode(want, wire.AT_ONCE_SINCE)) == want
 
 
 def test_a_full_chunk_fits_a_data_message():
