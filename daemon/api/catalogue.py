@@ -11,8 +11,8 @@ from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import MayNotSubmit
 from daemon.job.posting.board import JobRejected
-from daemon.job.posting.notice_forms import REMOVE
 from daemon.job.state.run_table import is_in_table
+from daemon.job.state.topics import REMOVE
 from daemon.node import Node
 from gossipd.api.jobs import JobList, JobMembership, ListedJob
 from gossipd.api.parameters import DataSource, JobName, JobTable, JobToml, Priority, ScriptCommand

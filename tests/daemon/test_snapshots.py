@@ -4,16 +4,17 @@ import shutil
 import time
 from dataclasses import replace
 
+import msgspec
 import pytest
 import trio
 
 from daemon.catalogue import STORED, Terms
 from daemon.job.posting import notices
-from daemon.job.posting.notice_forms import unbound
 from daemon.job.state.topics import MARK, TOTALS, WITHDRAWAL
 from daemon.storage.stale_state import EPSILON_UNKNOWN
 from overlay.enrolment.messages import Denied
 from overlay.wire.codec import WireError
+from tests.daemon.job.posting.test_notice_signatures import unbound
 
 pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
@@ -179,7 +180,7 @@ async def test_a_restart_is_no_restore_even_if_a_neighbour_has_older_words(peers
             b.job.notices.on_note(a.id, notice)
         forged = a.job.notices.signed(MARK.name, "forged")
         with pytest.raises(WireError):
-            b.job.notices.on_note(a.id, type(forged)(b.id, MARK.name, "", "forged", forged.proof))
+            b.job.notices.on_note(a.id, msgspec.structs.replace(forged, peer=b.id))
         assert not b.saw("store.set_back")
 
 

@@ -32,9 +32,9 @@ from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import MayNotSubmit
 from daemon.job.posting.board import JobRejected
-from daemon.job.posting.notice_forms import GO_ON, PAUSE, STOP
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, reach_to_read
+from daemon.job.state.topics import GO_ON, PAUSE, STOP
 from daemon.job.training import freezing
 from daemon.job.training.defaults import MAX_REASON, has_plan, in_words
 from daemon.job_commands import text_with_job

@@ -9,5 +9,4 @@ modules post and follow the notices on one topic.
   *void* if its author is no longer accepted, as after a revocation. Any other job then replaces it.
 - A study's site is *expected* unless the job leaves it out (`study.without`).
 - A notice is *binding* if its author must never forget it, as with a withdrawal.
-- A notice is *bound* if it has a second signature, which names its job (`notice_forms`).
 """

@@ -2,20 +2,28 @@
 
 A notice has two signatures, which both name the network (`overlay.identity.keys`). `job_signature`
 also names the job, so that the notice cannot be copied into another job. The signature in `proof`
-does not; older releases and the statements in exports need that one.
+does not; the statements in exports need that one.
+
+Releases up to 0.6.0 have stored *unbound* notices, which lack `job_signature`. They count where
+they are stored, but no peer accepts them from a neighbour (`complete_stored`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from msgspec.structs import replace
 
+from daemon.job.posting.notice_table import NoticeTable
 from daemon.job.provenance.statements import NOTICE
 from daemon.job.state.group import Group
 from daemon.job.state.messages import Notice, Proof
+from daemon.job.state.topics import ORDER, REMOVE, STOP
 from overlay.membership.signatures import Forged
 from overlay.wire.codec import WireError
 
 NOTICE_IN_JOB = "notice in a job"
+STRICTNESS = {STOP: 1, REMOVE: 2}  # of the orders that halt a job
 
 
 class NoticeSignatures:
@@ -30,26 +38,45 @@ class NoticeSignatures:
         """Return a notice of this peer with both signatures. `at` is a Unix time."""
         notice = Notice(self._overlay.my_id, topic, run, text, Proof(at))
         chain, signature = self._overlay.signer.word(NOTICE, _fields(notice))
-        return self.bind(replace(notice, proof=Proof(at, chain, signature)))
+        return self._bind(replace(notice, proof=Proof(at, chain, signature)))
 
-    def bind(self, notice: Notice) -> Notice:
+    def complete_stored(self, table: NoticeTable) -> None:
+        """Add `job_signature` to this peer's unbound notices, so that neighbours accept them.
+
+        First remove the unbound orders that have never counted, because they would lift a stop.
+        """
+        for order in _overruled_orders(list(table.on_topic(ORDER.name))):
+            table.remove(order)
+        for notice in list(table):
+            if notice.is_unbound and notice.peer == self._overlay.my_id:
+                table.add(self._bind(notice))
+
+    def _bind(self, notice: Notice) -> Notice:
         """Add the signature for this job to a notice of this peer."""
         _, signature = self._overlay.signer.word(NOTICE_IN_JOB, (self._job, *_fields(notice)))
         return replace(notice, job_signature=signature)
 
     def verify(self, notice: Notice) -> None:
-        """Raise WireError unless the notice's member has signed it, and not for another job."""
+        """Raise WireError unless the notice's member has signed it for this job."""
         signer = self._overlay.signer
         proof = notice.proof
         try:
             author = signer.author(NOTICE, _fields(notice), proof.chain, proof.signature, proof.at)
-            if notice.is_bound:
-                fields = (self._job, *_fields(notice))
-                signer.author(NOTICE_IN_JOB, fields, proof.chain, notice.job_signature, proof.at)
+            fields = (self._job, *_fields(notice))
+            signer.author(NOTICE_IN_JOB, fields, proof.chain, notice.job_signature, proof.at)
         except Forged as error:
             raise WireError(str(error)) from None
         if author is not None and author.peer_id != notice.peer:
             raise WireError("a notice in the name of another member")
+
+
+def _overruled_orders(orders: list[Notice]) -> Iterator[Notice]:
+    """Yield the unbound orders that are milder than the newest bound order about their run."""
+    bound = sorted((order for order in orders if not order.is_unbound), key=lambda o: o.rank)
+    strictness = {order.run: STRICTNESS.get(order.text, 0) for order in bound}
+    for order in orders:
+        if order.is_unbound and STRICTNESS.get(order.text, 0) < strictness.get(order.run, 0):
+            yield order
 
 
 def _fields(notice: Notice) -> tuple[str | int, ...]:

@@ -18,7 +18,6 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from daemon.job.posting.notice_forms import unbound
 from daemon.job.state.messages import CHAIN_ID_BYTES, MAX_NOTE_BYTES, NOTES, NOTICE_ID_BYTES, Notice
 from daemon.job.state.topics import TOPICS, topic_named
 from daemon.storage.job_store import JobStore
@@ -30,8 +29,7 @@ log = logging.getLogger("gossipd.train")
 # Overflow rule: further notices are ignored.
 MAX_BYTES = 16 << 20  # the limit for the texts of all notices together
 MAX_TOPICS = 32  # The limit for one member. It leaves room for the topics of later releases.
-# The margin lets a notice still fit into a note when it is forwarded. A notice from an older peer
-# then gains a field, and one about an added job is wrapped in an `InJob`.
+# The margin lets a notice about an added job fit into a note when it is wrapped in an `InJob`.
 MAX_NOTICE_BYTES = MAX_NOTE_BYTES - 64
 
 Key = tuple[str, str]  # member and topic
@@ -39,10 +37,8 @@ Key = tuple[str, str]  # member and topic
 
 def notice_id(notice: Notice) -> bytes:
     """Compute a notice's id, whose format `notice_transfer` describes."""
-    # Older releases lack the field `job_signature`. An unbound notice is hashed without it, so that
-    # they compute the same id.
     fields = ("notice", notice.peer, notice.topic, notice.run, notice.text, notice.proof)
-    encoded = msgspec.msgpack.encode(notice if notice.is_bound else fields)
+    encoded = msgspec.msgpack.encode(notice if notice.job_signature else fields)
     notice_hash = hashlib.sha256(encoded).digest()
     chain_hash = hashlib.sha256(msgspec.msgpack.encode(notice.proof.chain)).digest()
     return notice_hash[: NOTICE_ID_BYTES - CHAIN_ID_BYTES] + chain_hash[:CHAIN_ID_BYTES]
@@ -77,8 +73,6 @@ class NoticeTable:
         self._by_topic: dict[str, dict[str, Notice]] = {}
         self._by_id: dict[bytes, Notice] = {}
         self._ids: dict[Key, bytes] = {}
-        # Older releases get a notice without its second signature, and so know it by another id.
-        self._by_unbound_id: dict[bytes, Notice] = {}
         # The certificate chains by `chain_id`, and how many notices use each chain.
         self._chains: dict[bytes, Chain] = {}
         self._chain_uses = Counter[bytes]()
@@ -106,8 +100,8 @@ class NoticeTable:
         return self._ids[notice.key]
 
     def with_id(self, identifier: bytes) -> Notice | None:
-        """Return the notice with this id, or whose unbound form has it; None if there is none."""
-        return self._by_id.get(identifier) or self._by_unbound_id.get(identifier)
+        """Return the notice with this id; None if there is none."""
+        return self._by_id.get(identifier)
 
     def chain_for(self, identifier: bytes) -> Chain | None:
         """Return the certificates that a notice's id names, if any notice here has them."""
@@ -130,7 +124,6 @@ class NoticeTable:
         identifier = notice_id(notice)
         self._by_topic.setdefault(notice.topic, {})[notice.peer] = notice
         self._by_id[identifier] = notice
-        self._by_unbound_id[notice_id(unbound(notice))] = notice
         self._ids[notice.key] = identifier
         self._chains.setdefault(chain_id(identifier), notice.proof.chain)
         self._count(notice, identifier, +1)
@@ -139,7 +132,6 @@ class NoticeTable:
         identifier = self._ids.pop(notice.key)
         del self._by_topic[notice.topic][notice.peer]
         del self._by_id[identifier]
-        del self._by_unbound_id[notice_id(unbound(notice))]
         self._count(notice, identifier, -1)
         # A member can invent topics without end, so an unknown topic must leave nothing behind. A
         # known topic keeps its count of changes.

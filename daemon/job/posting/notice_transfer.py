@@ -2,9 +2,9 @@
 
 A notice's *id* has 20 bytes: the first 12 of the SHA-256 of the whole `Notice` message, then the
 first 8 of the SHA-256 of its certificate chain. Both are hashed as msgpack in its shortest form.
-The field `job_signature` is left out if it is empty, or if the neighbour is too old to know it.
+The field `job_signature` is left out if it is empty.
 
-Since protocol version 20, each job repeats three steps in each direction of a link:
+Each job repeats three steps in each direction of a link:
 
 1. The sender sends `NoticeOffer(ids)`: 1 to MAX_OFFERED ids in one byte string. Their notices
    together have at most PAGE_BYTES, unless there is only one.
@@ -21,8 +21,6 @@ Since protocol version 20, each job repeats three steps in each direction of a l
 The next offer follows step 3, at least PAUSE_S after the last one. An offer without an answer is
 repeated every REPEAT_S, because a peer ignores a neighbour that it blocks, and a job that it lacks.
 A new offer replaces the one before, and a request or page for any other offer is ignored.
-
-A neighbour of an earlier version gets plain `Notice` messages, at most OLDER_PER_S a second.
 
 Rules kept here:
 - `local.gate` decides which notices a neighbour may receive. It gets no id of any other notice, nor
@@ -42,13 +40,10 @@ from dataclasses import dataclass, field
 import trio
 from msgspec.structs import replace
 
-from daemon.job.posting.notice_forms import unbound
 from daemon.job.posting.notice_table import Key, NoticeTable, chain_id, notice_id
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
-    BOUND_SINCE,
     MAX_OFFERED,
-    OFFERS_SINCE,
     SKIP,
     WITH_CHAIN,
     WITHOUT_CHAIN,
@@ -68,7 +63,6 @@ PAGE_BYTES = 44 * 1024  # leaves room for the envelopes within MAX_NOTE_BYTES
 PAUSE_S = 0.1
 PATIENCE_S = 1.0  # several round trips between continents; after it, a notice may arrive twice
 REPEAT_S = 5.0  # well above PATIENCE_S
-OLDER_PER_S = 300  # a neighbour takes 1,000 notes a second, of which rounds need up to 400
 
 
 @dataclass(slots=True)
@@ -131,10 +125,10 @@ class NoticeTransfer:
                 del self._outgoing[peer]
                 continue
             if peer not in next_offer_at and outgoing.repeat_at <= now:
+                next_offer_at[peer] = now + PAUSE_S
                 is_congested = links[peer].waiting_bytes > PAGE_BYTES
-                next_offer_at[peer] = now + (
-                    PAUSE_S if is_congested else self._offer_next(peer, outgoing)
-                )
+                if not is_congested:
+                    self._offer_next(peer, outgoing)
             next_call_at = min(next_call_at, max(next_offer_at.get(peer, now), outgoing.repeat_at))
         return next_call_at
 
@@ -155,9 +149,8 @@ class NoticeTransfer:
         """Forget what was queued for a neighbour, and offered to it."""
         self._outgoing.pop(peer, None)
 
-    def _offer_next(self, peer: str, outgoing: _Outgoing) -> float:
-        """Send an offer, or notices to an older neighbour. Returns the pause that must follow."""
-        local = self._local
+    def _offer_next(self, peer: str, outgoing: _Outgoing) -> None:
+        """Offer a neighbour the next page of its queue."""
         limit = MAX_OFFERED
         if outgoing.offer is not None:
             # The last offer got no answer. Queue its notices again, so that `_next_page` checks
@@ -169,21 +162,10 @@ class NoticeTransfer:
                     self.queue(peer, unanswered)
             outgoing.offer = None
         notices = self._next_page(peer, outgoing.queue, limit)
-        if local.overlay.version_of(peer) < OFFERS_SINCE:
-            for notice in notices:
-                local.send(peer, notice)
-            return max(PAUSE_S, len(notices) / OLDER_PER_S)
         if notices:
-            outgoing.offer = NoticeOffer(b"".join(self._id_for(peer, notice) for notice in notices))
+            outgoing.offer = NoticeOffer(b"".join(map(self._table.id_of, notices)))
             outgoing.repeat_at = trio.current_time() + REPEAT_S
-            local.send(peer, outgoing.offer)
-        return PAUSE_S
-
-    def _id_for(self, peer: str, notice: Notice) -> bytes:
-        """Return the id of a notice in the form in which a neighbour gets it."""
-        if self._local.overlay.version_of(peer) < BOUND_SINCE:
-            return notice_id(unbound(notice))
-        return self._table.id_of(notice)
+            self._local.send(peer, outgoing.offer)
 
     def _next_page(self, peer: str, queue: dict[Key, None], limit: int) -> list[Notice]:
         """Remove up to `limit` notices that fit a page from the end of a queue. They are returned
@@ -257,7 +239,7 @@ class NoticeTransfer:
             notice = self._table.with_id(identifier)
             if notice is None or not self._local.gate.may_receive(peer, notice):
                 wanted.add(identifier)
-            elif peer in self._outgoing and identifier == self._id_for(peer, notice):
+            elif peer in self._outgoing:
                 self._outgoing[peer].queue.pop(notice.key, None)  # the neighbour has it
         for other in self._incoming.values():
             until = min(incoming.deadline, other.deadline)

@@ -23,9 +23,7 @@ return a selection of notices:
     of_revoked   all    only revoked                  included
 
 Rules kept here:
-- only a member's newest notice on each topic counts. The exceptions protect bound notices
-  (`notice_forms`): above all, an unbound notice cannot lift a bound *halt*, which is a withdrawal
-  or an order to stop. A notice that does not count now, but may later, is kept as *overruled*;
+- only a member's newest notice on each topic counts;
 - a notice that its member did not sign, or signed for another job, ends the link to its sender;
 - a newer notice replaces one that waits to be forwarded, so a member cannot make other peers send
   more than one notice per topic every PASS_S seconds;
@@ -44,18 +42,9 @@ from typing import TypeVar
 
 import trio
 
-from daemon.job.posting.notice_forms import (
-    HALTS,
-    NOT_LIFTED,
-    is_halt,
-    outdates,
-    prevailing,
-    would_lift,
-)
 from daemon.job.posting.notice_signatures import NoticeSignatures
 from daemon.job.posting.notice_table import Key, NoticeTable
 from daemon.job.posting.notice_transfer import NoticeTransfer
-from daemon.job.posting.overruled_notices import OverruledNotices
 from daemon.job.posting.own_notices import OwnNotices
 from daemon.job.state.gate import is_for_all_members
 from daemon.job.state.local_peer import LocalPeer
@@ -67,7 +56,6 @@ from daemon.job.state.topics import (
     PACE,
     PROGRAM,
     RESULTS,
-    WITHDRAWAL,
     Topic,
     topic_named,
 )
@@ -78,7 +66,6 @@ log = logging.getLogger("gossipd.train")
 
 T = TypeVar("T")
 
-FIRST_VERSION = 13  # the first protocol version with notices
 PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
 # In a network of up to this many members, most members are each other's neighbours. Offers would
 # save only a few kB for each notice.
@@ -98,7 +85,6 @@ class Notices:
         self._local = local
         self._signatures = NoticeSignatures(local.overlay, job)
         self.table = NoticeTable()
-        self._overruled = OverruledNotices()
         self.own_notices = OwnNotices(local.store, self.table)
         self._transfer = NoticeTransfer(local, self.table, self._may_send)
         # Each (member, topic) has a *pause* of PASS_S after it was forwarded.
@@ -203,7 +189,7 @@ class Notices:
     def signed(self, topic: str, text: str, *, run: str = "", after: int = 0) -> Notice:
         """Sign this peer's next notice on a topic without sending it. Arguments as in `post`."""
         signed_at = max(int(time.time()), after + 1)
-        for last in self._known((self._local.overlay.my_id, topic)):
+        if (last := self.own(topic)) is not None:
             signed_at = max(signed_at, last.proof.at + 1)  # it must replace the last one
         return self._signatures.sign(topic, text, run=run, at=signed_at)
 
@@ -227,17 +213,19 @@ class Notices:
         self._has_work.set()  # other offers may have waited for this page
         try:
             for notice in notices:
+                # An honest neighbour may pass on what an old release has signed, so the link stays.
+                if notice.is_unbound:
+                    continue
                 # Verify the notice first, so that a neighbour cannot fake the sign of a restore.
                 if self._is_lost(notice):
                     self._signatures.verify(notice)
                     self._local.timeline.on_unknown_notice(notice)
                 # Skip outdated notices before the costly verification.
-                run = self._local.progress.run
-                if any(outdates(known, notice, run) for known in self._known(notice.key)):
+                known = self.table.get(notice.key)
+                if known is not None and known.rank >= notice.rank:
                     continue
                 self._signatures.verify(notice)
-                # A relay-only member's notices do not count. They are no reason to end the link,
-                # because an honest neighbour of an older release forwards them.
+                # A relay-only member's notices do not count.
                 if not is_relay(notice.proof.chain):
                     self._accept(notice, sender=sender)
         finally:
@@ -283,8 +271,6 @@ class Notices:
                 self.table.remove(notice)
             elif notice.run == run:
                 self._to_forward.setdefault(notice.key, "")
-        for key in list(self._overruled.by_key):
-            self._choose(key, candidates=self._known(key), run=run)
         self._save()
         self._has_work.set()
 
@@ -332,77 +318,33 @@ class Notices:
                 self._local.send(peer, notice)
 
     def _may_send(self, peer: str, notice: Notice) -> bool:
-        overlay = self._local.overlay
         is_frequent_topic = notice.topic in (PROGRAM.name, FINAL.name)
-        is_forwarded = notice.peer != overlay.my_id
+        is_forwarded = notice.peer != self._local.overlay.my_id
         if is_frequent_topic and is_forwarded and self.is_large_network:
             return False
-        knows_notices = overlay.version_of(peer) >= FIRST_VERSION
-        return knows_notices and self._local.gate.may_receive(peer, notice)
+        return self._local.gate.may_receive(peer, notice)
 
     def restore(self) -> None:
         """Restore what was stored before a restart."""
         self.table.restore(self._local.store)
-        self._overruled.restore(self._local.store)
-        # A withdrawal or stop that this peer has signed under an older release is unbound. Bind it,
-        # so that no unbound notice can lift it.
-        for topic in HALTS:
-            if (own := self.own(topic)) is not None and is_halt(own) and not own.is_bound:
-                self.table.add(self._signatures.bind(own))
+        self._signatures.complete_stored(self.table)
         self._local.notice_authors = self.table.authors
 
     def _accept(self, notice: Notice, *, sender: str) -> None:
         """Keep a notice, unless it is about an earlier run or the table is full, and queue it for
-        forwarding if it counts. `sender` is '' for this peer's own notice.
+        forwarding. `sender` is '' for this peer's own notice.
         """
         if _is_superseded(notice.run, self._local.progress.run):
             return
-        if not (self.table.has_room_for(notice) and self._overruled.has_room_for(notice)):
+        if not self.table.has_room_for(notice):
             if not self._has_overflowed:
                 log.warning(
                     "notices are too many or too large: some are ignored (see Limits in the docs)"
                 )
             self._has_overflowed = True
             return
-        key = notice.key
-        run = self._local.progress.run
-        # The known notices that could still count beside the new one.
-        rivals = [known for known in self._known(key) if not outdates(notice, known, run)]
-        self._choose(key, [notice, *rivals], run)
-        counting = self.table.get(key)
-        if counting is notice:
-            self._to_forward[key] = sender  # replaces the '' of `_choose`, to skip the sender
-        elif counting is not None and would_lift(notice, counting):
-            self._on_not_lifted(counting)
-
-    def _known(self, key: Key) -> list[Notice]:
-        """Return a member's notices on a topic: the one that counts, and the overruled ones."""
-        counting = self.table.get(key)
-        overruled = self._overruled.by_key.get(key, ())
-        return [*overruled] if counting is None else [counting, *overruled]
-
-    def _on_not_lifted(self, halt: Notice) -> None:
-        """React to an unbound notice that would have lifted a withdrawal or a stop."""
-        overlay = self._local.overlay
-        if halt.key != (overlay.my_id, WITHDRAWAL.name):
-            log.warning(NOT_LIFTED, self._local.name_of(halt.peer), halt.text)
-        elif overlay.signer.knows(overlay.members.me):  # this peer's certificate is valid now
-            # It is this peer's own withdrawal. Older peers believe the later notice, so post the
-            # withdrawal again. An order to stop is not repeated like this, because another author
-            # may have resumed the job since.
-            self.post(halt.topic, halt.text)
-
-    def _choose(self, key: Key, candidates: list[Notice], run: str) -> None:
-        """Put the candidate that counts into the table, and queue it for forwarding if it is new
-        there. Keep the others as overruled, so that the order of arrival does not matter.
-        """
-        candidates = [notice for notice in candidates if not _is_superseded(notice.run, run)]
-        notice = prevailing(candidates, run) if candidates else None
-        self._overruled.put(key, [other for other in candidates if other is not notice])
-        if notice is None or notice is self.table.get(key):
-            return
         self.table.add(notice)
-        self._to_forward[key] = ""
+        self._to_forward[notice.key] = sender
         self._has_work.set()
         if notice.topic == RESULTS.name:
             self._local.report("site.results", {"peer": notice.peer})
@@ -411,7 +353,6 @@ class Notices:
     def _save(self) -> None:
         self._local.notice_authors = self.table.authors
         try:
-            self._overruled.save(self._local.store)
             self.table.save(self._local.store)
         except StoreFailed as error:
             self._local.report(error.kind, {"reason": str(error)})

@@ -3,33 +3,17 @@
 Each peer copies the newest valid order into its `LocalPeer`, where the training tasks read it.
 
 Rules kept here:
-- the newest order counts. But an unbound order cannot lift a bound stop or removal, because a
-  member may have copied it from another job (`notice_forms`);
-- an order is for one run. An owner's local pause or stop applies independently of it;
-- the merge is an order, because earlier releases would refuse a job that has it as a setting. They
-  finish without the merge.
+- the newest order counts;
+- an order is for one run. An owner's local pause or stop applies independently of it.
 """
 
 from __future__ import annotations
 
-import logging
-
 from daemon.job.posting.authors import Authors, MayNotSubmit
-from daemon.job.posting.notice_forms import (
-    GO_ON,
-    NOT_LIFTED,
-    PAUSE,
-    REMOVE,
-    STOP,
-    prevailing,
-    would_lift,
-)
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Notice
-from daemon.job.state.topics import MERGE, ORDER, Topic
-
-log = logging.getLogger("gossipd.train")
+from daemon.job.state.topics import GO_ON, MERGE, ORDER, PAUSE, REMOVE, STOP, Topic
 
 
 class Orders:
@@ -40,7 +24,6 @@ class Orders:
         self._notices = notices
         self._authors = authors
         self.is_removed = False  # whether the newest order is to remove the job
-        self._overruled: list[Notice] = []  # the later orders that were logged as not counting
 
     def give(self, order: str) -> None:
         """Send an order to all peers. Raises MayNotSubmit."""
@@ -68,7 +51,6 @@ class Orders:
         local.stopped_for_all = ""
         self.is_removed = newest is not None and newest.text == REMOVE
         if newest is not None:
-            self._warn_of_overruled(newest)
             name = local.name_of(newest.peer)
             if newest.text == PAUSE:
                 local.paused_for_all = f"for everybody, by {name}"
@@ -80,15 +62,6 @@ class Orders:
             order = newest.text if newest is not None else GO_ON
             author = newest.peer if newest is not None else ""
             local.report("job.ordered", {"order": order, "from": author})
-
-    def _warn_of_overruled(self, counting: Notice) -> None:
-        """Log, once each, the later unbound orders that would lift the order `counting`. Older
-        peers obey them, and this peer does not."""
-        overruled = [order for order in self._valid(ORDER) if would_lift(order, counting)]
-        for order in overruled:
-            if order not in self._overruled:
-                log.warning(NOT_LIFTED, self._local.name_of(order.peer), counting.text)
-        self._overruled = overruled
 
     def was_removed_by_revoked(self) -> bool:
         """Whether the newest order was to remove the job, and its sender had the right to give
@@ -104,8 +77,7 @@ class Orders:
 
     def _newest_valid(self, topic: Topic[str] = ORDER) -> Notice | None:
         """Return the order on a topic that counts."""
-        orders = self._valid(topic)
-        return prevailing(orders, self._local.progress.run) if orders else None
+        return max(self._valid(topic), key=lambda order: order.rank, default=None)
 
     def _valid(self, topic: Topic[str]) -> list[Notice]:
         """Return the current run's notices on a topic from members that may give orders."""

@@ -53,10 +53,8 @@ JOINT_SINCE = 18
 STATEMENTS_SINCE = 19
 LINES_SINCE = 19
 IDLE_SINCE = 20
-OFFERS_SINCE = 20
 RECEIPTS_SINCE = 22
 FETCHES_SINCE = 22
-BOUND_SINCE = 23
 TRAINING_SINCE = 26
 STATES = tuple(state.value for state in State)
 # Only neighbours see this state: the sender makes no progress, and rounds go on without it.
@@ -495,14 +493,14 @@ class Shared(Packed, frozen=True, tag="shared"):
 
 class Notice(Packed, frozen=True, tag="notice"):
     """A notice on a topic of `daemon.job.state.topics`, which neighbours pass on. `run` is the run
-    that it concerns, '' for none. Since protocol version 13."""
+    that it concerns, '' for none."""
 
     peer: str
     topic: str
     run: str
     text: str
     proof: Proof
-    job_signature: Annotated[bytes, since(BOUND_SINCE)] = b""
+    job_signature: bytes = b""
 
     def __post_init__(self) -> None:
         _check_round(self.run, 0)
@@ -512,9 +510,14 @@ class Notice(Packed, frozen=True, tag="notice"):
             raise ValueError("signature of the wrong form")
 
     @property
-    def is_bound(self) -> bool:
-        """Whether a second signature names its job, so that it cannot be copied to another job."""
-        return bool(self.job_signature)
+    def is_unbound(self) -> bool:
+        """Whether it is signed, but not for one job, so that it may be a copy from another job."""
+        return bool(self.proof.signature) and not self.job_signature
+
+    @property
+    def rank(self) -> tuple[int, str, str, bool]:
+        """A key by which the later of two notices is the greater."""
+        return self.proof.at, self.peer, self.text, not self.is_unbound
 
     @property
     def key(self) -> tuple[str, str]:
@@ -522,7 +525,7 @@ class Notice(Packed, frozen=True, tag="notice"):
         return self.peer, self.topic
 
 
-# `daemon.job.posting.notice_transfer` explains the next three messages. Since OFFERS_SINCE.
+# `daemon.job.posting.notice_transfer` explains the next three messages.
 NOTICE_ID_BYTES = 20
 CHAIN_ID_BYTES = 8  # the end of a notice's id
 MAX_OFFERED = 128  # more signed notices than fit into one `NoticePage`

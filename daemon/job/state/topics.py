@@ -95,8 +95,13 @@ PACE = _declare("pace", values.STEPS_PER_ROUND)
 # Why a peer does not train, and why it is slow (`learner.job.reasons`).
 REASON = _declare("reason", TEXT)
 SLOW = _declare("slow", TEXT)
-# The leader's order to all peers, and the order to end with one model.
+# The leader's order to all peers.
 ORDER = _declare("order", TEXT, is_stored=True)
+PAUSE = "pause"  # this and the next three are the texts of orders
+STOP = "stop"
+GO_ON = "go on"
+REMOVE = "remove"
+# The order to end with one model.
 MERGE = _declare("merge", TEXT, is_stored=True, needs_exchange=True)
 # The settings that gossipd has chosen for a script's job, and its reason if it has not chosen the
 # algorithm scaffold.

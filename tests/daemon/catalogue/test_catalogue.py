@@ -7,7 +7,7 @@ import trio
 
 from daemon.catalogue import Terms
 from daemon.job.posting.board import JobRejected
-from daemon.job.posting.notice_forms import REMOVE
+from daemon.job.state.topics import REMOVE
 from learner.job.settings import Gossip, Job, Model, Partition, Training
 
 FIRST = Job(

@@ -8,8 +8,9 @@ import trio
 
 from daemon.catalogue import Terms
 from daemon.job.posting import notices
+from daemon.job.posting.notice_signatures import NOTICE_IN_JOB
 from daemon.job.posting.notice_table import notice_id
-from daemon.job.posting.notice_transfer import OLDER_PER_S, PAGE_BYTES, PATIENCE_S, REPEAT_S
+from daemon.job.posting.notice_transfer import PAGE_BYTES, PATIENCE_S, REPEAT_S
 from daemon.job.provenance.statements import NOTICE
 from daemon.job.state.messages import (
     MAX_OFFERED,
@@ -67,17 +68,15 @@ def paged(peer):
     return [notice for page in heard(peer, NoticePage) for notice in page.notices if notice]
 
 
-@pytest.mark.parametrize("version", [19, 20])
-async def test_a_link_to_a_node_with_ten_thousand_notices_stays_up(peers, version):
+async def test_a_link_to_a_node_with_ten_thousand_notices_stays_up(peers):
     async with peers() as start:
         a = await start("a")
-        a.overlay.version_of = lambda peer: version
         give(a.job, range(10_000))
         b = await start("b", prepare=listen)
-        await trio.sleep(10_000 / OLDER_PER_S + 2)
+        await trio.sleep(35)
         assert held(b.job) == 10_000
         assert not a.saw("link.down") + b.saw("link.down")
-        assert bool(heard(b, NoticeOffer)) == (version == 20)
+        assert heard(b, NoticeOffer)
 
 
 async def test_a_notice_arrives_once_from_several_neighbours_and_over_new_links(peers):
@@ -116,7 +115,7 @@ async def test_a_certificate_is_passed_on_once_and_each_notice_is_kept_whole(pee
         assert sum(bool(n.proof.chain) for n in paged(b) if n.peer == author.id) == 1
 
 
-async def test_a_relays_notice_from_an_older_neighbour_is_dropped(peers):
+async def test_a_relays_notice_is_dropped(peers):
     async with peers(certified=True) as start:
         a = await start("a")
         key = new_key()
@@ -125,15 +124,17 @@ async def test_a_relays_notice_from_an_older_neighbour_is_dropped(peers):
         fields = (key_id(key), FIGURES.name, "", "x")
         at = int(time.time())
         proof = Proof(at, *signer.word(NOTICE, (*fields, at)))
-        a.job.notices.on_note("", Notice(*fields, proof))
+        _, job_signature = signer.word(NOTICE_IN_JOB, ("", *fields, at))
+        a.job.notices.on_note("", Notice(*fields, proof, job_signature))
         assert not held(a.job)
 
 
 async def test_a_forged_notice_in_a_page_ends_the_link(peers):
     async with peers(certified=True) as start:
         a = await start("a")
-        proof = a.job.notices.signed(FIGURES.name, "x").proof
-        a.job.notices.table.add(Notice("another", FIGURES.name, "", "x", proof))
+        true = a.job.notices.signed(FIGURES.name, "x")
+        forged = Notice("another", FIGURES.name, "", "x", true.proof, true.job_signature)
+        a.job.notices.table.add(forged)
         b = await start("b")
         await b.until(lambda: b.saw("peer.misbehaved"))
         assert not held(b.job)

@@ -6,12 +6,11 @@ import pytest
 import trio
 
 from daemon.job.posting.left_out import LeftOut
-from daemon.job.posting.notice_forms import GO_ON, PAUSE, STOP
 from daemon.job.posting.notice_table import MAX_TOPICS
 from daemon.job.posting.notices import PASS_S, Notices
 from daemon.job.state.closed_group import ClosedGroup
 from daemon.job.state.messages import NOTES, Notice, Proof
-from daemon.job.state.topics import FIGURES, REASON
+from daemon.job.state.topics import FIGURES, GO_ON, PAUSE, REASON, STOP
 from overlay.identity.certificates import certify, found_authority
 from overlay.identity.keys import key_id, new_key
 from overlay.membership.signatures import MemberSigner, NoSigner
@@ -190,8 +189,9 @@ def test_a_member_cannot_sign_a_notice_in_the_name_of_another(members):
     true = posted(victim, "true")
     words = (true.peer, "figures", "3-b", "false", true.proof.at + 1)
     proof = Proof(words[-1], *liar._local.overlay.signer.word("notice", words))
+    _, job_signature = liar._local.overlay.signer.word("notice in a job", ("", *words))
     with pytest.raises(WireError, match="in the name of another member"):
-        victim.on_note("n", Notice(*words[:-1], proof))
+        victim.on_note("n", Notice(*words[:-1], proof, job_signature))
     assert list(victim.about("figures", "3-b")) == [true]
 
 
