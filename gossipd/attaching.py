@@ -301,10 +301,6 @@ class _Script:
                 self.ranks, lambda: connect_to_learner(target, weights, hello, self.request)
             )
         welcome = attachment.welcome
-        if self.best and not welcome.chooses_best:
-            if attachment.channel is not None:
-                attachment.channel.close()
-            raise Refused("this daemon is too old for `best`; upgrade it, or leave that out")
         self.request.welcome = welcome
         # Say how a Hugging Face model is exported as a folder. Only rank 0 has a channel.
         if attachment.channel is not None and welcome.accepts_folder:
@@ -312,10 +308,6 @@ class _Script:
                 describe_to(
                     attachment.channel, self.trained.declared.model, weights, self.tokenizer
                 )
-        if self.agree and not welcome.compares_properties:
-            say("this daemon is too old to compare what `agree` names; upgrade it")
-        if hello.optional_properties and not welcome.compares_optional_properties:
-            say("this daemon is too old to compare labels, vocabulary and adapters; upgrade it")
         return attachment
 
     def check_first_model(self, peer: Peer) -> None:
@@ -366,10 +358,8 @@ class _Script:
             sampling_rate=self.privately.rate if self.privately is not None else 0.0,
             evaluates=self.evaluates,
             best=self.best,
-            counts_optimizer_steps=self.optimizers is not None,
             follows_clock=not self.whole_turns,
             why_uncorrected=why_uncorrected,
-            reads_segment_names=True,
             follows_plans=not self.whole_turns and self.privately is None,
             has_nesterov_momentum=has_nesterov_momentum(self.optimizers),
             optimizer=self.optimizer_settings,

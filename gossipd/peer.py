@@ -20,7 +20,6 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-import warnings
 import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -64,7 +63,6 @@ REPLACED = (
     "a later call of gossipd.attach in this process has replaced this peer. To train several"
     " models, attach them together: gossipd.attach([a, b])"
 )
-CANNOT_TELL_JOINT = "peer.is_joint is false until the run ends, because the daemon is too old"
 NEEDS_BEST = 'load_best needs attach(…, evaluate=evaluate, best="accuracy"), or another metric'
 NO_BEST = "this peer has no best model of the run, so the script keeps its last model"
 GRAPH_REMEDY = "Call attach without the optimizer, and peer.step() after each replay of the graph"
@@ -331,10 +329,7 @@ class Peer:
         if self._training is None:
             final = None if self._has_stepped_after_end else self._final_model
             return final is not None and final.fingerprint.matches()
-        is_joint = self._is_alone or self._turns.is_joint
-        if is_joint is None:  # an older daemon does not say it
-            warnings.warn(CANNOT_TELL_JOINT, stacklevel=2)
-        return bool(is_joint)
+        return self._is_alone or self._turns.is_joint
 
     @property
     def is_in_job(self) -> bool:
@@ -351,10 +346,8 @@ class Peer:
             self._turns.after_step()
         return self.is_in_job
 
-    def on_replaced(self, by: object) -> None:
-        """Leave the network, because another `attach` takes this peer's place. `by` is ignored,
-        and stays only because earlier releases had it in this public method.
-        """
+    def on_replaced(self) -> None:
+        """Leave the network, because another `attach` takes this peer's place."""
         self.close()
         self._is_replaced = True
 
@@ -363,8 +356,7 @@ class Peer:
         if (training := self._training) is None:
             return
         self._final_steps = training.turns.steps_done
-        # With an older daemon, `turns.is_joint` is None. Its final model counts as joint.
-        if self.finished and training.turns.is_joint is not False:
+        if self.finished and training.turns.is_joint:
             known = [] if training.optimizers is None else training.optimizers.with_wrappers
             self._take_final_model(training.trained, known, training.handover.reload_final)
         self._training = None

@@ -34,8 +34,7 @@ The fields of `done`:
 
 The further fields of `done` are for the guard, which has one part in the script and one in the
 learner:
-- `sizes`: the numbers by which the learner judges the turn, or null. Daemons of 0.4.0 use only
-  these and `first_loss`. The keys are:
+- `sizes`: the numbers by which the learner judges the turn, or null. The keys are:
   - `change`: the distance by which the turn has moved the parameters;
   - `moments`: a norm of the optimizers' second moments;
   - `statistics`, `mixed_statistics`: the norm of BatchNorm's running statistics now, and right
@@ -68,7 +67,7 @@ The messages turn, proceed, undo, evaluate and finish also describe the segment 
 - `replace`: if true, the script loads the whole vector instead, and drops its steps since `done`;
 - `joint`: whether these weights are an averaged model.
 
-A script and its daemon may have different releases of gossipd. So each new field must be optional.
+A script and its daemon may be one release apart. So each new field must be optional.
 """
 
 from __future__ import annotations

@@ -17,27 +17,13 @@ from statistics import median_high
 
 from gossipd.messages import Message as OwnerMessage
 from gossipd.script.protocol import Message
-from gossipd.script.transport.handshake import Hello
-from learner.errors import LearnerError
 from learner.job import pace
 
-FIXED_STEPS_HINT = "submit the job with training.round_s = 0"
-SCRIPT_TOO_OLD = OwnerMessage(
-    "the job has training.round_s, and the script's gossipd is too old to end a turn by the clock",
-    f"upgrade gossipd in the script's environment, or {FIXED_STEPS_HINT}",
-)
 FLOWER_IGNORES_CLOCK = OwnerMessage(
     "the job has training.round_s, but the fit of a Flower client cannot be ended by the clock",
-    f'{FIXED_STEPS_HINT}; with training.mode = "async", no client waits for another',
+    'submit the job with training.round_s = 0; with training.mode = "async", no client waits for'
+    " another",
 )
-
-
-def check_follows_clock(hello: Hello) -> None:
-    """Raise LearnerError (script) if a script cannot end its turns by the clock."""
-    if hello.follows_clock is None:  # old releases do not send the field
-        raise LearnerError("script", SCRIPT_TOO_OLD)
-    if not hello.follows_clock:
-        raise LearnerError("script", FLOWER_IGNORES_CLOCK)
 
 
 @dataclass(frozen=True, slots=True)

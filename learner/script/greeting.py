@@ -10,16 +10,20 @@ import os
 
 from gossipd.messages import Message as OwnerMessage
 from gossipd.script.protocol import VERSION, Message
-from gossipd.script.transport.handshake import Hello, Welcome
-from gossipd.script.transport.segments import released_names, segment_names
+from gossipd.script.transport.handshake import Hello, TooOld, Welcome
+from gossipd.script.transport.segments import segment_names
 from learner.errors import LearnerError
 from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
 from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
-from learner.script.by_clock import check_follows_clock
+from learner.script.by_clock import FLOWER_IGNORES_CLOCK
 
 SAME_RELEASE = "install the same gossipd for both"
+OLD_SCRIPT = OwnerMessage(
+    "its copy of gossipd is older than 0.8.0",
+    "upgrade gossipd in the script's environment, or start the script with gossipd run",
+)
 NO_MOMENTUM = (
     "the job's algorithm qg-dsgdm replaces the momentum of the script's optimizer: write"
     " gossipd.attach(model, optimizer) with torch.optim.SGD(…, momentum=0.9, nesterov=True), or"
@@ -30,10 +34,6 @@ NO_NOISE = (
     " gossipd.private.attach(model, optimizer, loader). A Trainer's callback and a Flower app"
     " cannot train a private job (gossipd manual privacy)"
 )
-OLD_COUNT = (
-    "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps, so it"
-    " could spend more than the job's ε. Upgrade that copy"
-)
 SAMPLES_ARE_SHARED = (
     "this job weighs peers by their records, so your partners learn this number: samples={}"
 )
@@ -42,8 +42,8 @@ UNCORRECTED = (
     " cost the joint model most of its gain"
 )
 NO_RUN = (
-    "the network trains {}, but this script does not ask for it. It needs gossipd 0.5.0 or later,"
-    " and the same calls of gossipd.config and gossipd.attach as the leader's script"
+    "the network trains {}, but this script does not ask for it. It needs the same calls of"
+    " gossipd.config and gossipd.attach as the leader's script"
 )
 BEST_IS_PRIVATE = (
     "the job is private, and `best` would show the others scores of your records, without noise."
@@ -53,7 +53,6 @@ BEST_IS_TRUSTING = (
     "the job has a robust rule, but with `best` one Byzantine peer could choose the model, by its"
     " scores. Leave it out"
 )
-TOO_OLD_FOR_DELAY = "with training.delay, it needs gossipd 0.6.0 or later in its environment"
 NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
 
 
@@ -66,15 +65,7 @@ def why_uncorrected(job: Job, hello: Hello) -> str:
     """Return why a script cannot apply scaffold's gradient correction. Return '' if it can, or if
     the job has another algorithm.
     """
-    if job.algorithm.name != SCAFFOLD:
-        return ""
-    if hello.why_uncorrected is None:  # old releases do not send the field
-        return "its copy of gossipd is too old"
-    # An old script does not read the segments' names, and expects at most two segments in a fixed
-    # order. A delay and a correction together need more.
-    if job.training.delay and not hello.reads_segment_names:
-        return hello.why_uncorrected or TOO_OLD_FOR_DELAY
-    return hello.why_uncorrected
+    return hello.why_uncorrected if job.algorithm.name == SCAFFOLD else ""
 
 
 def read_hello(message: Message) -> Hello:
@@ -88,6 +79,8 @@ def read_hello(message: Message) -> Hello:
         raise LearnerError("script", OwnerMessage(finding, SAME_RELEASE))
     try:
         return Hello.from_message(message)
+    except TooOld:
+        raise LearnerError("script", OLD_SCRIPT) from None
     except ValueError as error:
         finding = f"its hello is malformed: {error}"
         raise LearnerError("script", OwnerMessage(finding, SAME_RELEASE)) from None
@@ -104,8 +97,8 @@ def check_hello(job: Job, hello: Hello) -> None:
         raise LearnerError("script", BEST_IS_TRUSTING)
     if script_mu(job) and not hello.has_nesterov_momentum:
         raise LearnerError("script", NO_MOMENTUM)
-    if job.training.round_s:
-        check_follows_clock(hello)
+    if job.training.round_s and not hello.follows_clock:
+        raise LearnerError("script", FLOWER_IGNORES_CLOCK)
 
 
 def _check_private(hello: Hello) -> None:
@@ -114,8 +107,6 @@ def _check_private(hello: Hello) -> None:
         raise LearnerError("script", BEST_IS_PRIVATE)
     if not hello.sampling_rate:  # only `gossipd.private.attach` reports a rate
         raise LearnerError("script", NO_NOISE)
-    if hello.counts_optimizer_steps is None:  # old releases do not send the field
-        raise LearnerError("script", OLD_COUNT)
 
 
 def warnings_for(job: Job, hello: Hello) -> list[str]:
@@ -140,8 +131,6 @@ def privacy_warnings(job: Job, hello: Hello) -> list[str]:
 def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> Welcome:
     """Build the welcome. If `needs_weights` is true, the run begins with the script's weights."""
     corrects = job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello)
-    # `released_names` lists the segments in the fixed order that old scripts expect.
-    list_names = segment_names if hello.reads_segment_names else released_names
     # An overlap needs more shared memory, and a plan can introduce one later.
     has_delay = job.training.delay > 0 or (hello.follows_plans and may_have_plan(job))
     return Welcome(
@@ -151,14 +140,8 @@ def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> W
         exchanges_buffers=job.model.buffers == "average",
         needs_initial_weights=needs_weights,
         has_guard=job.training.guard,
-        segment_names=list_names(has_delay=has_delay, corrects=corrects),
+        segment_names=segment_names(has_delay=has_delay, corrects=corrects),
         corrects_gradients=corrects,
         has_secure_aggregation=job.privacy.secure_aggregation,
-        # These flags tell the script that this learner has features which older releases lack.
-        continues_after_end=True,
-        accepts_new_layers=True,
         accepts_folder=True,
-        compares_properties=True,
-        compares_optional_properties=True,
-        chooses_best=True,
     )

@@ -6,9 +6,9 @@ learner reports those findings to the owner, and holds back the turns that it ca
 Rules kept here:
 - a turn that is not finite is held back;
 - a turn's size alone is weak evidence, so a large turn without losses only causes a warning;
-- a Flower client, or a script with an older gossipd, cannot judge its steps. Its turn is held back
-  if the mean loss is extreme and the update is large. The next turn is compared with that loss, so
-  a lasting change of the data costs one turn at most;
+- a Flower client cannot judge its steps. Its turn is held back if the mean loss is extreme and the
+  update is large. The next turn is compared with that loss, so a lasting change of the data costs
+  one turn at most;
 - a private job must not look at the loss, which has no noise. So it holds back a turn whose noised
   change is far larger than the recent ones predict. After PATIENCE successive outliers, the limit
   doubles in each turn, so that a lasting change is accepted in the end;
@@ -45,7 +45,6 @@ GOES_ON = "and training goes on from the last good model"
 REPORT_LOSS = (
     "so that the guard can judge updates better, call peer.step(loss=loss) after each step"
 )
-UPGRADE = "so that the guard can judge updates, upgrade gossipd in the script's environment"
 # The texts for the owner, by the code in `done["finding"]`. Each continues "the update of round 7".
 FINDINGS = {
     "moments": "had an extreme gradient. It was sent, and the optimizer's second moments were cut",
@@ -87,13 +86,13 @@ class TurnGuard:
     def note_finding(self, done: Message) -> None:
         """Keep for the owner what the script's own guard has found."""
         # The script has undone the turn's first `discarded` steps, and `steps` counts the rest.
-        if done.get("finding") in FINDINGS:
+        if done["finding"] in FINDINGS:
             self._finding = FINDINGS[done["finding"]]
-        elif done.get("discarded") and done["steps"]:
+        elif done["discarded"] and done["steps"]:
             self._note_held_back(
                 f"made the model worse. Its steps up to number {done['discarded']} were discarded"
             )
-        elif done.get("discarded"):
+        elif done["discarded"]:
             self._note_held_back("made the model worse. It was held back")
 
     def holds_back(self, done: Message, norm: float) -> bool:
@@ -103,13 +102,13 @@ class TurnGuard:
         # `gossipd.script.protocol` has the fields of `done`. "rate" is the expected length of one
         # step, and "share" is the factor of the learning rate in rounds by the clock.
         sizes = done["sizes"]
-        effort = done["steps"] * sizes.get("rate", 0.0) * done.get("share", 1.0)
+        effort = done["steps"] * sizes["rate"] * done["share"]
         turn = TurnSizes(sizes["change"], done["steps"], effort)
         total = sum(turn)  # only to detect NaN or infinity in any of the values
         # The norms of the optimizer's second moments and of BatchNorm's statistics have no noise,
         # so a private job must ignore them.
         if not self._is_private:
-            total += sizes.get("moments", 0.0) + sizes.get("statistics", 0.0)
+            total += sizes["moments"] + sizes["statistics"]
         if not done["finite"] or not math.isfinite(total):
             self._successive_not_finite += 1
             self._note_held_back("was not finite. It was held back")
@@ -117,9 +116,9 @@ class TurnGuard:
         self._successive_not_finite = 0
 
         # "judged" is true if the script has checked the turn by its losses.
-        is_unjudged = not self._is_private and not done.get("judged")
+        is_unjudged = not self._is_private and not done["judged"]
         is_worse = is_unjudged and self._has_extreme_loss(done)
-        self._last_loss = done.get("loss")
+        self._last_loss = done["loss"]
         if is_worse and turn.change > GROSS_CHANGE * norm:
             self._note_held_back("was large, and had an extreme loss. It was held back")
             return True
@@ -130,7 +129,7 @@ class TurnGuard:
             self._note_held_back(f"was {ratio:,.0f} times as large as expected. It was held back")
             return True
 
-        if ratio > MAX_RATIO and not done.get("judged"):
+        if ratio > MAX_RATIO and not done["judged"]:
             self._warn_of_size(done, ratio)
         self._successive_outliers = 0
         self._recent.append(turn)
@@ -172,8 +171,8 @@ class TurnGuard:
         """Return whether a turn's mean loss is extreme, compared with its first loss and the
         previous turn's loss. Return False if one of these is not positive.
         """
-        earlier = [loss for loss in (done.get("first_loss"), self._last_loss) if loss is not None]
-        if done.get("loss") is None or not earlier or min(earlier) <= 0:
+        earlier = [loss for loss in (done["first_loss"], self._last_loss) if loss is not None]
+        if done["loss"] is None or not earlier or min(earlier) <= 0:
             return False
         return is_extreme(done["loss"], min(earlier))
 
@@ -204,8 +203,7 @@ class TurnGuard:
                 " the new scale"
             )
         else:
-            # A script whose gossipd is too old does not send the key "judged" at all.
-            self._advice = CHECK_DATA, REPORT_LOSS if "judged" in done else UPGRADE
+            self._advice = CHECK_DATA, REPORT_LOSS
 
     def _note_held_back(self, finding: str) -> None:
         self._held_back_turns += 1

@@ -45,7 +45,6 @@ PROPERTIES_KEY = "script.facts"
 HASHES_KEY = "script.frozen"
 SMALL_HASHES_KEY = "script.small_frozen"
 OPTIMIZER_KEY = "script.optimizer"
-TOO_OLD = "its copy of gossipd is too old for a job with privacy.secure_aggregation; upgrade it"
 HAS_TRAINED = (
     "it has trained its model already, and all members could see these first weights, in spite of"
     " privacy.secure_aggregation. Start the script again, and attach before its first backward pass"
@@ -176,8 +175,6 @@ class RunModel:
     def _refuse_trained_weights(self, hello: Hello, layout: Layout, *, grows: bool) -> None:
         """Raise LearnerError (script) if the joint model would get weights that were trained on
         this owner's data."""
-        if hello.has_stepped is None:  # an old script does not say whether it has trained
-            raise LearnerError("script", TOO_OLD)
         if not self.has_weights and hello.has_stepped:
             raise LearnerError("script", HAS_TRAINED)
         if self.has_weights and grows:

@@ -64,13 +64,6 @@ class SharedModel:
                 _row(lookahead, torch.bfloat16, layout.trained),
             )
 
-    def copy_correction_to_gradient(self) -> None:
-        """Copy the correction to the segment `gradient`, where a script of 0.5.0 reads it."""
-        assert self.correction is not None
-        assert self.gradient is not None
-        both = [self.correction.gradient, self.correction.lookahead]
-        torch.cat(both, 1, out=self.gradient.view(torch.bfloat16))
-
     def close(self) -> None:
         """Close the descriptors, so that no further script can get the memory."""
         while self.descriptors:

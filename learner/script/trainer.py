@@ -34,7 +34,6 @@ from torch import Tensor, nn
 
 from gossipd.messages import Message as OwnerMessage
 from gossipd.script.model.buckets import norms
-from gossipd.script.model.tensors import distance
 from gossipd.script.protocol import Message
 from learner.aggregation.mean import finite_rows
 from learner.data.dataset import Dataset
@@ -332,7 +331,7 @@ class ScriptTrainer:
             if done["steps"] and not self._accept_turn(done):
                 self.is_held_back = True
                 done |= {"steps": 0, "loss": None, "figures": {}}
-            elif not done["steps"] and not done.get("ends"):
+            elif not done["steps"] and not done["ends"]:
                 # The script goes on but reports no step, so its own guard has discarded them all.
                 self.is_held_back = True
         finally:
@@ -371,9 +370,6 @@ class ScriptTrainer:
         if self.guard is not None:
             self._norm = self._checked_norm or self._parameter_norm()
         self._checked_norm = None
-        # A script of release 0.5.0 expects the correction in the segment for the gradient.
-        if self._has_correction and not self._script.hello.reads_segment_names:
-            self.model.memory.copy_correction_to_gradient()
         self._script.send_with_model(
             "turn",
             round=first_round,
@@ -409,16 +405,16 @@ class ScriptTrainer:
 
         A divergence spoils the optimizer's state too, so only a new process can continue. But if
         the script has measured its change for the guard (`sizes`), the guard decides instead."""
-        if not done["finite"] and not done.get("sizes"):
+        if not done["finite"] and not done["sizes"]:
             self._script.refuse(NOT_FINITE)
         if self._job.privacy.active and done["steps"] > counted_steps:
             self._script.refuse(TOO_MANY_STEPS.format(done["steps"], counted_steps))
 
     def _note_progress(self, done: Message) -> None:
         script = self._script
-        script.has_ended = done.get("ends", False)
+        script.has_ended = done["ends"]
         # Only clients of Flower report their size after a turn, and each turn uses all their data.
-        if samples := done.get("samples"):
+        if samples := done["samples"]:
             script.samples = samples
             self._drawn = samples
         elif script.hello.samples > 1:  # 1 stands for an unknown number
@@ -431,8 +427,8 @@ class ScriptTrainer:
             losses,
             done["steps"],
             finite_metrics(done["figures"]),
-            steps_s=done.get("steps_s", 0.0),
-            step_s=done.get("step_s", 0.0),
+            steps_s=done["steps_s"],
+            step_s=done["step_s"],
         )
         # A user's own algorithm may call `run` several times in a round. Then add up the turns.
         self._progress = self._progress.followed_by(progress) if self._requested_steps else progress
@@ -443,8 +439,6 @@ class ScriptTrainer:
         if self.guard is None:
             self._take_weights(done)
             return True
-        if not done.get("sizes"):
-            return self._accept_unmeasured_turn(done, self.guard)
         if not self.guard.holds_back(done, self._norm):
             self._take_weights(done)
             return True
@@ -457,20 +451,6 @@ class ScriptTrainer:
         self._server.receive("undone")  # the mixing must not change `x` while the script reads it
         return False
 
-    def _accept_unmeasured_turn(self, done: Message, guard: TurnGuard) -> bool:
-        """Accept or discard the turn of a script whose gossipd is too old to report the size of its
-        change. The learner measures the change itself, which needs a copy of the model.
-        """
-        start = self.x.clone()
-        self._take_weights(done)
-        before = start[0, : self.layout.trained]
-        sizes = {"change": distance(self.x[0, : self.layout.trained], before)}
-        if not guard.holds_back(done | {"sizes": sizes}, self._norm):
-            return True
-        self.put(start)
-        self.discard_steps()
-        return False
-
     def _take_weights(self, done: Message) -> None:
         """Let the script write its weights. With training.round_s, also scale the change of the
         parameters. Buffers are not scaled, because they are statistics and not a sum of steps.
@@ -481,7 +461,7 @@ class ScriptTrainer:
         self.mark_joint(is_joint=False)
         # With `carry` and `counts`, the script scales its momentum to match `stretch`.
         # A script that ends may have loaded its best weights, which must arrive as they are.
-        edit = None if done.get("ends") else self._edit
+        edit = None if done["ends"] else self._edit
         self._server.send(
             "write", carry=scaling.carry, counts=scaling.counts, is_edited=edit is not None
         )

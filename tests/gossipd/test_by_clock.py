@@ -17,7 +17,7 @@ from learner.errors import LearnerError
 from learner.imports import torchvision
 from learner.job import pace
 from learner.job.reading import job_from_table
-from learner.script.by_clock import check_follows_clock
+from learner.script.greeting import check_hello
 from tests.gossipd.test_trainers import beside, hugging_face, trained
 
 JOB = job_from_table({"model": {"name": "script"}, "training": {"round_s": 8}}, source="test")
@@ -161,10 +161,9 @@ def test_several_processes_agree_on_the_end_with_few_broadcasts(time):
     assert len(shared) <= 16
 
 
-@pytest.mark.parametrize(("follows_clock", "remedy"), [(None, "upgrade"), (False, "Flower")])
-def test_a_script_that_cannot_follow_the_clock_is_refused(follows_clock, remedy):
-    with pytest.raises(LearnerError, match=f"{remedy}.*with training.round_s = 0"):
-        check_follows_clock(Hello(parameters=[], follows_clock=follows_clock))
+def test_a_script_that_cannot_follow_the_clock_is_refused():
+    with pytest.raises(LearnerError, match=r"Flower.*with training.round_s = 0"):
+        check_hello(JOB, Hello(parameters=[], follows_clock=False))
 
 
 def test_older_daemons_do_not_know_the_job():

@@ -1,4 +1,4 @@
-"""What `scaffold` and a script give each other, with a delay and with the segments of 0.5.0."""
+"""What `scaffold` and a script give each other, with and without a delay."""
 
 import contextlib
 
@@ -6,7 +6,6 @@ import pytest
 import torch
 
 import gossipd
-from gossipd.script.transport import handshake
 from learner.job.reading import job_from_table
 from learner.script.trainer import ScriptTrainer
 
@@ -27,20 +26,9 @@ def train():
 
 
 @pytest.mark.parametrize(
-    ("delay", "is_released", "extras"),
-    [
-        (0, False, [11, 1, 1, 22, 2, 2, 33, 3, 3]),
-        (0, True, [11, 1, 1, 22, 2, 2, 33, 3, 3]),
-        (2, False, [11, 1, 1, 1, 1, 22, 2, 2, 33]),
-        (2, True, [0] * 9),
-    ],
+    ("delay", "extras"), [(0, [11, 1, 1, 22, 2, 2, 33, 3, 3]), (2, [11, 1, 1, 1, 1, 22, 2, 2, 33])]
 )
-def test_each_step_has_one_correction_and_is_in_one_mean(
-    training, folder, monkeypatch, capsys, delay, is_released, extras
-):
-    if is_released:
-        monkeypatch.delitem(handshake._HELLO_KEYS, "named_segments")
-        monkeypatch.delitem(handshake._WELCOME_KEYS, "segment_names")
+def test_each_step_has_one_correction_and_is_in_one_mean(training, folder, delay, extras):
     settings = {"local_steps": 3, "rounds": 3, "delay": delay, "guard": False}
     table = {"model": {"name": "script"}, "algorithm": "scaffold", "training": settings}
     job = job_from_table(table, source="test")
@@ -61,5 +49,4 @@ def test_each_step_has_one_correction_and_is_in_one_mean(
             trainer.put(trainer.x)
         trainer.tell("finish", "enough")
         assert script.ended() == extras
-    assert means == ([2, 5, 8] if any(extras) else [])
-    assert ("needs gossipd 0.6.0" in capsys.readouterr().err) == (not means)
+    assert means == [2, 5, 8]

@@ -81,26 +81,6 @@ def test_a_restarted_learner_knows_that_the_script_has_ended(learner, training, 
     again.close()
 
 
-def test_what_an_older_daemon_cannot_do_is_told(learner, training, monkeypatch, capsys):
-    from gossipd.script.transport.handshake import Welcome
-
-    to_message = Welcome.to_message
-
-    def without_new_fields(welcome):
-        new = ("ends", "grows", "compares")
-        return {key: value for key, value in to_message(welcome).items() if key not in new}
-
-    monkeypatch.setattr(Welcome, "to_message", without_new_fields)
-    script = training(lambda: Counting(agree={"classes": "cat"}).train(2).peer.end())
-    learner.configure(local_steps=2)
-    learner.round(1)
-    assert learner.round(2)[0].kind == "script"
-    script.ended()
-    told = capsys.readouterr().err
-    assert "too old to compare what `agree` names" in told
-    assert "The daemon is older than the script's gossipd" in told
-
-
 def test_a_schedule_follows_the_run_also_after_a_late_start(learner, training):
     """The learner begins at round 4 of 5."""
     seen = []

@@ -14,11 +14,9 @@ from daemon.job.posting.older_peers import unknown_to
 from gossipd.script.guard import evidence, signals
 from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.optimization import by_clock
-from gossipd.script.transport.connection import Connection
 from learner.job.reading import job_from_table
 from learner.privacy import budget
 from learner.protocol.messages import ScheduleNoise
-from learner.script.attachment import AttachedScript
 from learner.script.outliers import TurnGuard
 from tests.gossipd.test_secure_scripts import add_up, joint_of, offer
 
@@ -198,24 +196,6 @@ def test_an_accident_is_discarded_by_the_clock(learner, training, monkeypatch):
     assert script.ended()[0] == pytest.approx(1, abs=0.1)
 
 
-def test_a_script_does_not_judge_for_an_older_daemon(learner, training, monkeypatch):
-    send = AttachedScript.send_with_model
-
-    def send_as_before(self, kind, *, judges=None, norm=None, **fields):
-        send(self, kind, **fields)
-
-    def judge_as_before(self, done, norm):
-        assert done["sizes"].keys() >= {"moments", "statistics", "mixed_statistics", "rate"}
-        assert (done["steps"], done["judged"]) == (STEPS, False)
-        return done["loss"] > 10 * max(1, done["first_loss"])
-
-    monkeypatch.setattr(AttachedScript, "send_with_model", send_as_before)
-    monkeypatch.setattr(TurnGuard, "holds_back", judge_as_before)
-    script = training(lambda: fit({7}, steps=3 * STEPS))
-    assert [done.steps for done in run(learner, rounds=3)] == [STEPS, 0, STEPS]
-    assert script.ended()[0] == pytest.approx(1, abs=0.1)
-
-
 def with_arrays(length, privately=None):
     weights = {"w": np.zeros(2)}
     peer = gossipd.attach(weights, privately=privately)
@@ -225,22 +205,12 @@ def with_arrays(length, privately=None):
     return weights["w"][0]
 
 
-@pytest.mark.parametrize(("is_older", "advice"), [(False, "loss=loss"), (True, "upgrade")])
-def test_without_evidence_a_large_update_is_sent_with_a_warning(
-    learner, training, monkeypatch, is_older, advice
-):
-    send = Connection.send
-
-    def send_as_before(self, kind, *, sizes=None, judged=None, **fields):
-        send(self, kind, **fields)
-
-    if is_older:
-        monkeypatch.setattr(Connection, "send", send_as_before)
+def test_without_evidence_a_large_update_is_sent_with_a_warning(learner, training):
     script = training(lambda: with_arrays(lambda round: (2**-13, 1000 * 2**-13)[round - 1]))
     warnings = [str(done.outlier) for done in run(learner, rounds=2)]
     assert not warnings[0]
     assert "was sent, although it is 1,000 times as large" in warnings[1]
-    assert advice in warnings[1]
+    assert "loss=loss" in warnings[1]
     assert script.ended() == 1001 * 2**-13 * STEPS
 
 
@@ -335,7 +305,9 @@ def test_a_private_job_does_not_look_at_the_loss(learner, training):
 
 
 def turn(change, **sizes):
-    return {"steps": 10, "finite": True, "sizes": {"change": change, **sizes}}
+    sizes = {"change": change, "rate": 0.0, "moments": 0.0, "statistics": 0.0, **sizes}
+    no_evidence = {"loss": None, "first_loss": None, "judged": False}
+    return {"steps": 10, "finite": True, "share": 1.0, "sizes": sizes, **no_evidence}
 
 
 def verdicts(turns, *, is_private=True):

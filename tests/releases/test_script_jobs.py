@@ -5,9 +5,10 @@ from contextlib import ExitStack
 import pytest
 
 from tests.releases.networks import Network, outcome_of
-from tests.releases.programs import RELEASES, TODAY
+from tests.releases.programs import LAST, RELEASES, TODAY
 
 BEFORE = next(release.commit for release in RELEASES if release.version == "0.4.0")
+TOO_OLD = RELEASES[-2].commit
 # Each step adds 1 to the weight, with or without a correction.
 SCRIPT = """
 import json
@@ -42,3 +43,23 @@ def test_the_unchanged_file_of_a_stored_run_goes_on_with_it(network):
     outcome, errors = outcome_of(network.run(TODAY, *network.write_job(5)))
     assert (outcome["weight"], outcome["rounds"]) == (10, [4, 4, 5, 5])
     assert "this job uses dpsgd, not scaffold: it continues an earlier run" in errors
+
+
+@pytest.mark.parametrize(("daemon", "script"), [(TODAY, LAST.commit), (LAST.commit, TODAY)])
+def test_a_script_and_its_daemon_may_be_one_release_apart(network, daemon, script):
+    ann = network.daemon("ann", daemon, *network.write_job(5, min_peers=2))
+    bob = network.daemon("bob", TODAY, "--join", ann.ticket)
+    scripts = [network.script(ann, script), network.script(bob, TODAY)]
+    (at_ann, errors), (at_bob, _) = map(outcome_of, scripts)
+    assert at_ann["weight"] == at_bob["weight"] == pytest.approx(10, abs=0.1)
+    assert algorithm_at(bob) == ("scaffold", "samples")
+    assert "old" not in errors
+
+
+@pytest.mark.parametrize(("daemon", "script"), [(TODAY, TOO_OLD), (TOO_OLD, TODAY)])
+def test_an_older_script_or_daemon_is_refused_with_the_next_step(network, daemon, script):
+    ann = network.daemon("ann", daemon, *network.write_job(5))
+    _, errors = network.script(ann, script).communicate(timeout=LIMIT_S)
+    refusal = errors.splitlines()[-1]
+    assert "is older than 0.8.0" in refusal
+    assert "upgrade" in refusal

@@ -99,8 +99,8 @@ async def find_run(
         answer = _with_missed_run(job, request, answer)
     elif answer.is_finished and answer.version != job.run:
         answer = await _require_final_model(job, answer)
-    # `answer.job` is the job that the script is to submit. Scripts of release 0.5.0 expect all
-    # settings of the run length in it. With `length_keys=None`, `as_submitted` leaves none out.
+    # `answer.job` is the job that the script is to submit. The script expects all settings of the
+    # run length in it. With `length_keys=None`, `as_submitted` leaves none out.
     complete = None if answer.job is None else replace(answer.job, length_keys=None)
     return {
         "action": answer.action.value,

@@ -102,7 +102,7 @@ class Laboratory:
             raise SystemExit(f"gossipd: {IS_PRIVATE if is_private else SEVERAL_PROCESSES}")
         proposal = {
             "job": self._job,
-            "uncorrected": hello.why_uncorrected or "",  # why `scaffold` cannot correct it
+            "uncorrected": hello.why_uncorrected,  # why `scaffold` cannot correct it
             "has_samples": hello.samples > 1,  # its size; 1 stands for an unknown one
             "has_gradients": self._has_gradients,
             # False for a Flower client, which trains a whole round in one call.

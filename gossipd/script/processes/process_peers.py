@@ -34,7 +34,7 @@ class AttachedPeer(Protocol):
     def end(self) -> None:
         """Train no further."""
 
-    def on_replaced(self, by: object) -> None:
+    def on_replaced(self) -> None:
         """Another `attach` takes its place."""
 
 
@@ -66,7 +66,7 @@ def take_place(socket_path: object) -> PeerKey:
     """
     key = threading.get_ident(), str(socket_path)
     if (previous := _peers.pop(key, None)) is not None:
-        previous.on_replaced(None)
+        previous.on_replaced()
     return key
 
 

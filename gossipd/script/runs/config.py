@@ -36,6 +36,7 @@ from gossipd.script.runs.config_values import (
     config_in_words,
     why_no_config,
 )
+from gossipd.script.runs.old_daemon import refusal_for
 from gossipd.script.terminal import Waiting
 
 if TYPE_CHECKING:
@@ -51,8 +52,6 @@ FOR_NEXT_EXPERIMENT = (
     " with gossipd run, this script goes through the last one"
 )
 FOR_STARTING_LEADER = "the leader's script is starting; its values come when it attaches"
-OLD_DAEMON = "this daemon is too old for gossipd.config and for named runs; upgrade it"
-METHOD_NOT_FOUND = "method_not_found"
 TRUTH_VALUES = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 TYPE_NAMES = {bool: "true or false", int: "an integer", float: "a number", str: "a text"}
 
@@ -168,11 +167,6 @@ def why_await_next_experiment(answer: ExperimentStanding) -> str:
     return FOR_NEXT_EXPERIMENT if now < gives_up_at else ""
 
 
-def is_unknown_method(error: ControlError) -> bool:
-    """Whether a call has failed because the daemon is of an earlier release."""
-    return isinstance(error.data, dict) and error.data.get("kind") == METHOD_NOT_FOUND
-
-
 def _as_builtin(key: str, value: Any) -> Value:
     """Convert a default to a built-in type: it may be NumPy's."""
     if isinstance(value, bool):
@@ -248,7 +242,7 @@ def _await_experiment(target: Target, flag_values: Config) -> FoundConfig | None
             if error.exit_code == UNREACHABLE:
                 return None  # `attach` says so, unless the script trains alone
             if error.exit_code != TIMED_OUT:
-                raise Refused(OLD_DAEMON if is_unknown_method(error) else str(error)) from None
+                raise refusal_for(error) from None
             waiting.pause(str(error))
             continue
         if answer["is_refused"]:

@@ -21,10 +21,11 @@ from gossipd.script.protocol import (
 )
 from gossipd.script.runs.attached_runs import append_run
 from gossipd.script.runs.finding import RunRequest
+from gossipd.script.runs.old_daemon import OLD_DAEMON
 from gossipd.script.terminal import Waiting
 from gossipd.script.transport.connection import SEE_STATUS, Attachment
-from gossipd.script.transport.handshake import Hello, Welcome
-from gossipd.script.transport.segments import BYTES_PER_VALUE, Segments, released_names
+from gossipd.script.transport.handshake import Hello, TooOld, Welcome
+from gossipd.script.transport.segments import BYTES_PER_VALUE, Segments
 from gossipd.system import local_connections
 
 if TYPE_CHECKING:
@@ -101,6 +102,9 @@ def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> 
         raise Refused(reply["reason"])
     try:
         welcome = Welcome.from_message(reply)
+    except TooOld:
+        channel.close()
+        raise Refused(OLD_DAEMON) from None
     except ValueError as error:
         channel.close()
         raise Refused(
@@ -108,11 +112,7 @@ def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> 
         ) from None
     shapes = [*weights.parameters, *(weights.buffers if welcome.exchanges_buffers else ())]
     size_bytes = BYTES_PER_VALUE * dimension(shapes)
-    # Daemons up to 0.5.0 do not name the segments, and pass them in the order of `released_names`.
-    names = welcome.segment_names or released_names(
-        has_delay=len(channel.segments) > 1, corrects=welcome.corrects_gradients
-    )
-    descriptors = {name: channel.segments.pop(0) for name in names}
+    descriptors = {name: channel.segments.pop(0) for name in welcome.segment_names}
     segments = Segments.map(descriptors, size_bytes)
     return Attachment(welcome, channel, segments)
 
@@ -154,7 +154,7 @@ def _why_no_turn(target: Target) -> str:
 
 
 def _wait_reason_of(status: TrainStatus) -> str:
-    if wait := status.get("script_wait"):  # the daemon's wording for scripts; older ones lack it
+    if wait := status["script_wait"]:  # the daemon's wording for scripts
         return wait
     if status["state"] == "training":  # only scripts take steps, so name what the daemon does
         return f"{status['reason'] or BETWEEN_TURNS}; see: gossipctl status"

@@ -1,7 +1,6 @@
 """Asks the daemon to which run a script should attach, and submits that run if it is new.
 
-The daemon decides, in `daemon.job.scripts.finding`. A plain script attaches to the current job, so
-it also works with an older daemon that knows no named runs.
+The daemon decides, in `daemon.job.scripts.finding`. A plain script attaches to the current job.
 """
 
 from __future__ import annotations
@@ -18,16 +17,15 @@ from gossipd.script.model.tensors import dimension
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import NotRunning, Refused, RunRefused, wrong_flag
 from gossipd.script.runs.config import (
-    OLD_DAEMON,
     declared_config,
     fresh_after,
-    is_unknown_method,
     set_texts,
     why_await_next_experiment,
 )
 from gossipd.script.runs.config_consent import confirm_keys
 from gossipd.script.runs.config_values import run_in_words, why_no_text
 from gossipd.script.runs.credentials import may_be_credential
+from gossipd.script.runs.old_daemon import refusal_for
 from gossipd.script.runs.run_length import JobFitter
 from gossipd.script.transport.handshake import Hello, Welcome
 from gossipd.script.transport.segments import BYTES_PER_VALUE
@@ -44,7 +42,6 @@ OTHER_CONFIGS = (
     "this script's processes have different configs: call gossipd.config in each, after"
     " torch.distributed.init_process_group"
 )
-OLD_FOR_FRESH = "this daemon is too old for --fresh; upgrade it"
 
 
 @dataclass(frozen=True)
@@ -129,10 +126,9 @@ class RunRequest:
             if answer["action"] == "submit":
                 return self._submit(answer, hello)
         except ControlError as error:
-            # A plain script needs no answer, unless it has `--fresh` and the daemon is too old.
-            if not self._is_plain or (is_unknown_method(error) and fresh_after() is not None):
+            if not self._is_plain:
                 return self._wait_or_raise(error)
-            # It just tries to connect. If the daemon has a real problem, that attempt reports it.
+            # A plain script just tries to connect. That attempt reports a real problem.
             return self._attach_to_current_job(hello)
         if answer["action"] == "refuse":
             # RunRefused is the subclass for a script that has asked for a certain run.
@@ -161,7 +157,7 @@ class RunRequest:
             self._fitter.explain()
 
     def _attach_to_current_job(self, hello: Hello) -> Location:
-        self._fitter.fit_current(hello.why_uncorrected or "")
+        self._fitter.fit_current(hello.why_uncorrected)
         return Location()
 
     def _ask(self) -> FoundRun:
@@ -177,8 +173,8 @@ class RunRequest:
         """Submit the run, and return a location that makes the script ask again. Raises Refused if
         the daemon rejects the job."""
         assert answer["job"] is not None
-        uncorrected = hello.why_uncorrected or ""
-        # An older daemon does not know what its owner has allowed, and is asked in vain.
+        uncorrected = hello.why_uncorrected
+        # A daemon of 0.8.0 does not know what its owner has allowed, and is asked in vain.
         config = self._declared.values
         doubtful_keys = [key for key in config if may_be_credential(key, config[key])]
         confirm_keys(self._target, answer.get("unallowed_keys", doubtful_keys))
@@ -198,9 +194,7 @@ class RunRequest:
             raise NotRunning(f"{error}, or set GOSSIPD_ALONE=1 to train without a network")
         if error.exit_code == TIMED_OUT:
             return Location(reason=str(error))
-        if is_unknown_method(error):
-            raise Refused(OLD_FOR_FRESH if self._is_plain else OLD_DAEMON)
-        raise Refused(str(error))
+        raise refusal_for(error)
 
     def _fetch_if_missed(self, answer: FoundRun, hello: Hello) -> None:
         """Ask the daemon to fetch the run's final model, if this peer may lack it. Raises Refused.

@@ -28,13 +28,12 @@ from gossipd.script.processes.process_peers import is_alone
 from gossipd.script.processes.ranks import current_ranks, in_first_process
 from gossipd.script.protocol import NotRunning, Refused
 from gossipd.script.runs.config import (
-    OLD_DAEMON,
     declared_config,
     fresh_after,
-    is_unknown_method,
     why_await_next_experiment,
 )
 from gossipd.script.runs.finding import check_run_name
+from gossipd.script.runs.old_daemon import refusal_for
 from gossipd.script.terminal import Waiting
 
 NEEDS_CONFIG = (
@@ -106,7 +105,7 @@ def _own_key(target: Target, name: str) -> str:
         if error.exit_code == UNREACHABLE:
             hint = "or set GOSSIPD_ALONE=1 to train without a network"
             raise NotRunning(f"{error}, {hint}") from None
-        raise Refused(OLD_DAEMON if is_unknown_method(error) else str(error)) from None
+        raise refusal_for(error) from None
 
 
 def identify(target: Target, name: str) -> RunIdentity:

@@ -26,7 +26,7 @@ from typing import Any
 from gossipd.client import ControlError, Target, call
 from gossipd.printable import printable
 from gossipd.quantities import counted
-from gossipd.script.protocol import Refused
+from gossipd.script.runs.old_daemon import check_version
 from gossipd.script.terminal import say
 
 USUAL_ROUNDS = 100  # of a job that does not say training.rounds
@@ -40,14 +40,13 @@ HOW_TO_WEIGH = (
 LEAVE_ROUNDS_OUT = (
     ". To let the script decide, pass a job file without that key: gossipd run --job FILE"
 )
-OLD_FOR_SECOND_FRESH = "this daemon is too old for a second --fresh in a row; upgrade it"
 
 JobTable = dict[str, Any]
 
 
 @dataclass(frozen=True)
 class _ScriptJob:
-    """The network's current job. A field is empty if an older daemon does not report it."""
+    """The network's current job."""
 
     settings: JobTable = field(default_factory=dict)  # empty unless it is a job for scripts
     is_own: bool = False  # whether this peer has submitted it
@@ -58,43 +57,23 @@ class _ScriptJob:
     chosen_keys: tuple[str, ...] = ()  # the keys of [algorithm] that the job has left to gossipd
     fallback: str = ""  # why the job does not have the default algorithm, or ''
     # For each key of the length: the value that the owner wrote, or None if it was left open.
-    written_length: Mapping[str, Any] | None = None
-    # The parameter `copy_of` for `job.submit`, if the daemon knows it. It keeps a changed copy of
-    # this job from replacing a newer job.
-    submit_condition: dict[str, str] = field(default_factory=dict)
-
-    @property
-    def keeps_written_length(self) -> bool:
-        """Whether the daemon stores the written length apart from the fit. Such a daemon also
-        ignores a fit that comes after the first round.
-        """
-        return self.written_length is not None
-
-    @property
-    def takes_script_facts(self) -> bool:
-        """Whether the daemon's `job.submit` is known to accept the parameters `uncorrected` and
-        `has_samples`. A daemon that shows chosen keys or a written length is new enough.
-        """
-        return bool(self.chosen_keys) or self.keeps_written_length
+    written_length: Mapping[str, Any] = field(default_factory=dict)
 
     @property
     def may_change(self) -> bool:
         """Whether this peer may submit a fit of the job."""
         # A run that belongs to an experiment was fitted when `JobFitter.submit` submitted it.
         is_fitted = bool(self.settings.get("experiment", {}).get("number"))
-        # An older daemon would accept a fit after the first round, and restart the run.
-        return self.is_own and not is_fitted and (self.keeps_written_length or not self.has_rounds)
+        return self.is_own and not is_fitted
 
     def as_written(self, job: JobTable) -> JobTable:
         """Return a complete `job` with only those keys of the length that the owner has written."""
         training = dict(job["training"])
         for key, default in DEFAULT_LENGTH.items():
             value = training.pop(key)
-            # An older daemon does not say what was written. A default value then counts as left
-            # open.
-            if self.written_length is not None:
+            if self.written_length:
                 value = self.written_length[key]
-            elif value == default:
+            elif value == default:  # without a template, a default counts as left open
                 value = None
             if value is not None:
                 training[key] = value
@@ -147,25 +126,27 @@ class JobFitter:
         # itself, and may choose better when it knows the script. That is useless after a round.
         if not has_other_length and (job.has_rounds or not job.chosen_keys):
             return
-        params: dict[str, Any] = {"job": fitted, **job.submit_condition}
-        if job.takes_script_facts:
-            params |= {"uncorrected": uncorrected, "has_samples": self._has_samples}
+        params = {
+            "job": fitted,
+            "uncorrected": uncorrected,
+            "has_samples": self._has_samples,
+            "copy_of": job.run,  # so that this changed copy replaces no newer job
+        }
         try:
             self._fitted_run = call(self._target, "job.submit", params)["run"]
         except ControlError as error:
             kept = "length" if has_other_length else "algorithm"
             say(f"the run keeps the {kept} of its job: {error}")
             return
-        # A daemon that ignores a late fit answers with the id of the unchanged run.
-        is_too_late = job.keeps_written_length and self._fitted_run == job.run
+        # The daemon ignores a fit after the first round, and answers with the unchanged run.
+        is_too_late = self._fitted_run == job.run
         if has_other_length and not is_too_late:
             self._announce_length(written, fitted)
 
     def submit(self, job: JobTable, *, replaces: str, uncorrected: str) -> None:
         """Begin a new run of `job`, fitted to the script, in place of the run `replaces`. Raises
         ControlError or Refused."""
-        current = _script_job(self._target)
-        written = current.as_written(job)
+        written = _script_job(self._target).as_written(job)
         fitted = self.fitted(written)
         params = {
             "job": fitted,
@@ -177,8 +158,6 @@ class JobFitter:
         # An unchanged id means that the daemon has not begun a new run.
         if self._fitted_run != replaces:
             self._announce_length(written, fitted)
-        elif current.settings and not current.keeps_written_length:  # an older daemon
-            raise Refused(OLD_FOR_SECOND_FRESH)
 
     def fitted(self, written: JobTable) -> JobTable:
         """Fit a template to this script. The result has all keys of the length."""
@@ -293,9 +272,7 @@ def fit_to_flower(target: Target, rounds: int, *, weighted: bool) -> None:
     if not current.may_change:
         return
     job = current.settings
-    script_params = dict(current.submit_condition)
-    if current.takes_script_facts:
-        script_params["uncorrected"] = IS_FLOWER
+    script_params = {"copy_of": current.run, "uncorrected": IS_FLOWER}
     fitted = _with_one_step_a_round(current.as_written(job), rounds)
     training = fitted["training"]
     # If the daemon refuses the weighting, the length is submitted alone below.
@@ -368,28 +345,28 @@ def goes_by_clock(target: Target) -> bool:
 
 def _script_job(target: Target) -> _ScriptJob:
     """Ask the daemon for its current job. The result is empty if the daemon does not answer, or has
-    no job for scripts.
+    no job for scripts. Raises Refused if the daemon is too old.
     """
     try:
+        node = call(target, "node.info")
+        check_version(node["version"])
         job_reply = call(target, "job.show")
         status = call(target, "train.status")
-        own_id = call(target, "node.info")["peer"]
     except ControlError:  # `attach` tells what is wrong with the daemon
         return _ScriptJob()
     if job_reply["job"] is None or job_reply["job"]["model"]["name"] != "script":
         return _ScriptJob()
     run = job_reply["run"]
     neighbours = status["neighbour_states"].values()
-    # Leave out neighbours that are still in an earlier run. Older daemons do not name the run.
-    rounds = [peer["round"] for peer in neighbours if peer.get("run", run) == run]
+    # Leave out neighbours that are still in an earlier run.
+    rounds = [peer["round"] for peer in neighbours if peer["run"] == run]
     return _ScriptJob(
         job_reply["job"],
-        is_own=job_reply["author"] in (None, own_id),
+        is_own=job_reply["author"] in (None, node["peer"]),
         has_rounds=any((status["round"], *rounds)),
         run=run,
-        leader_name=job_reply.get("author_name") or "",
-        chosen_keys=tuple(job_reply.get("chosen_keys", ())),
-        fallback=job_reply.get("fallback", ""),
-        written_length=job_reply.get("written_length"),
-        submit_condition={"copy_of": run} if "chosen_keys" in job_reply else {},
+        leader_name=job_reply["author_name"] or "",
+        chosen_keys=tuple(job_reply["chosen_keys"]),
+        fallback=job_reply["fallback"],
+        written_length=job_reply["written_length"] or {},
     )

@@ -1,7 +1,8 @@
 """Defines the first two messages of a connection: the script's hello, and the learner's welcome.
 
 The two ends may come from different releases. So a key that the reader does not know is ignored,
-and a missing key gives the field's default. Only this module knows the keys of these messages.
+and a missing key gives the field's default. An end before 0.8.0 is refused. Only this module knows
+the keys of these messages.
 """
 
 from __future__ import annotations
@@ -18,11 +19,13 @@ Properties = dict[str, tuple[str, ...]]
 """What must be equal at all peers besides the tensors' shapes."""
 
 
+class TooOld(Exception):
+    """The other end has a release before 0.8.0."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Hello:
-    """A script's description of itself. A field is None if the script's copy of gossipd is too old
-    to send it.
-    """
+    """A script's description of itself."""
 
     version: int = VERSION
     """The version of the protocol between script and learner."""
@@ -46,14 +49,14 @@ class Hello:
     frozen_hashes: tuple[str, ...] = ()
     """The hash of each whole frozen tensor."""
     small_frozen_hashes: tuple[str, ...] | None = None
-    """Those of them that could be guessed, and so leave this peer only blinded."""
+    """Those of them that could be guessed, and so leave this peer only blinded; None in 0.8.0."""
     untrained_hashes: tuple[str, ...] = ()
     """The hashes of its buffers and other tensors (`gossipd.script.model.untrained`)."""
     has_grown: bool = False
     """Whether the script has unfrozen further layers since it first attached."""
     are_new_layers_untrained: bool = False
     """Whether the layers that were unfrozen last are known to be untrained on the owner's data."""
-    has_stepped: bool | None = None
+    has_stepped: bool = False
     """Whether the weights were trained on the owner's records."""
     came_trained: bool = False
     """Whether that was so at the call of `attach` already, and so without gossipd's noise."""
@@ -68,14 +71,10 @@ class Hello:
     """Whether the script has a function `evaluate`."""
     best: str = ""
     """The metric by which the owners choose a model, after "+" or "-"; '' for no such choice."""
-    counts_optimizer_steps: bool | None = None
-    """True if the optimizer's steps are counted; false if the calls of `peer.step` are."""
-    follows_clock: bool | None = None
+    follows_clock: bool = False
     """Whether the script can end a turn after a given time."""
-    why_uncorrected: str | None = None
+    why_uncorrected: str = ""
     """Why `scaffold` cannot correct the script's gradients; '' if it can."""
-    reads_segment_names: bool = False
-    """Whether the script understands `Welcome.segment_names`."""
     follows_plans: bool = False
     """Whether the script can take turns of several rounds, with an overlap that changes."""
     has_nesterov_momentum: bool = False
@@ -85,12 +84,14 @@ class Hello:
 
     @classmethod
     def from_message(cls, message: Message) -> Hello:
-        """Raises ValueError, which names the key that is missing or malformed."""
+        """Raises TooOld, or ValueError, which names the key that is missing or malformed."""
+        if "best" not in message:
+            raise TooOld
         return cls(**_read(cls, _HELLO_KEYS, message))
 
     def to_message(self) -> Message:
         """Return the fields under their keys on the wire."""
-        return _write(self, _HELLO_KEYS)
+        return _write(self, _HELLO_KEYS) | _SCRIPT_FEATURES
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -105,7 +106,7 @@ class Welcome:
     needs_initial_weights: bool
     """Whether the script has to write its weights to the shared memory, and then send `ready`."""
     segment_names: tuple[str, ...] = ()
-    """The segments' names, in the order of their file descriptors. Older daemons send none."""
+    """The segments' names, in the order of their file descriptors."""
     has_guard: bool = False
     """Whether the script must report how far each turn has moved the model. The learner may then
     have it undo the turn.
@@ -121,26 +122,19 @@ class Welcome:
     """The optimizer settings from the hello with which this peer has begun the run."""
     personal_folder: str = ""
     """Where the script stores its personal tensors (`gossipd.script.personal.files`)."""
-
-    # The remaining fields announce features that older daemons lack.
-    continues_after_end: bool = False
-    """Whether the daemon goes on mixing the model of a script that has ended."""
-    accepts_new_layers: bool = False
-    """Whether the script may attach again with layers that it has unfrozen."""
     accepts_folder: bool = False
     """Whether the script may send `folder`, which says how a Hugging Face model is exported."""
-    compares_properties: bool = False
-    compares_optional_properties: bool = False
-    chooses_best: bool = False
 
     @classmethod
     def from_message(cls, message: Message) -> Welcome:
-        """Raises ValueError, which names the key that is missing or malformed."""
+        """Raises TooOld, or ValueError, which names the key that is missing or malformed."""
+        if "chooses" not in message:
+            raise TooOld
         return cls(**_read(cls, _WELCOME_KEYS, message))
 
     def to_message(self) -> Message:
         """Return the fields under their keys on the wire."""
-        return _write(self, _WELCOME_KEYS)
+        return _write(self, _WELCOME_KEYS) | _LEARNER_FEATURES
 
 
 def to_properties(lists: Mapping[str, Sequence[Any]]) -> Properties:
@@ -185,10 +179,8 @@ _HELLO_KEYS: _Keys = {
     "rate": ("sampling_rate", float),
     "evaluates": ("evaluates", bool),
     "best": ("best", str),
-    "real_steps": ("counts_optimizer_steps", bool),
     "by_clock": ("follows_clock", bool),
     "uncorrected": ("why_uncorrected", str),
-    "named_segments": ("reads_segment_names", bool),
     "plans": ("follows_plans", bool),
     "nesterov": ("has_nesterov_momentum", bool),
     "optimizer": ("optimizer", _to_texts),
@@ -207,13 +199,11 @@ _WELCOME_KEYS: _Keys = {
     "optimizer": ("optimizer", _to_texts),
     "personal_folder": ("personal_folder", str),
     "missed": ("is_from_neighbour", bool),
-    "ends": ("continues_after_end", bool),
-    "grows": ("accepts_new_layers", bool),
     "folders": ("accepts_folder", bool),
-    "compares": ("compares_properties", bool),
-    "meanings": ("compares_optional_properties", bool),
-    "chooses": ("chooses_best", bool),
 }
+# An end of 0.8.0 uses these features only if the other end announces them.
+_SCRIPT_FEATURES = dict.fromkeys(("named_segments", "real_steps"), True)
+_LEARNER_FEATURES = dict.fromkeys(("ends", "grows", "compares", "meanings", "chooses"), True)
 
 
 def _read(message_type: type[Hello | Welcome], keys: _Keys, message: Message) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from gossipd.script.protocol import Message
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Turn:
-    """Train one turn. Older daemons leave out the fields that have a default.
+    """Train one turn.
 
     - `round`: the round with which the turn begins, from 1;
     - `rounds`: the number of rounds in the whole run;
@@ -179,7 +179,7 @@ class Model:
 
     version: int
     changed: Ranges | None
-    is_joint: bool | None = None  # whether it is a joint model; None from a daemon before 0.7.0
+    is_joint: bool = False  # whether it is a joint model
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,7 +198,7 @@ def read_request(message: Message) -> Received:
         model = Model(
             message["model"],
             None if message["replace"] else message["changed"],
-            message.get("joint"),
+            message["joint"],
         )
     if (request_type := _TYPES.get(message["kind"])) is None:
         return Received(request=None, model=model)

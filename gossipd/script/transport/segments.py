@@ -2,10 +2,6 @@
 
 The learner creates them, and lists their names in its welcome. Each has four bytes for each value
 of the model; pages that are never touched take no memory.
-
-Releases up to 0.5.0 know at most two segments, and identify them by their position
-(`released_names`). They have no segment `correction`, and put the correction into `gradient` when a
-turn begins.
 """
 
 from __future__ import annotations
@@ -64,12 +60,3 @@ def segment_names(*, has_delay: bool, corrects: bool) -> tuple[str, ...]:
     if corrects:
         names += ["correction", "gradient"]
     return tuple(names)
-
-
-def released_names(*, has_delay: bool, corrects: bool) -> tuple[str, ...]:
-    """List the segments as releases up to 0.5.0 pass them. In these releases, a job that corrects
-    gradients cannot have a delay.
-    """
-    if corrects:
-        return ("model", "gradient")
-    return segment_names(has_delay=has_delay, corrects=False)

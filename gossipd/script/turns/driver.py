@@ -112,7 +112,7 @@ class Turns:
         self._is_planned_turn = False
         # These three decide `is_joint`. The script has the joint model if the last model that it
         # loaded from shared memory was joint, and its weights have not changed since then.
-        self._is_shared_joint: bool | None = False  # None if the daemon is too old to tell
+        self._is_shared_joint = False
         self._shows_shared_model = False  # true while an evaluation hides the overlap's steps
         self._dropped_steps = 0  # this turn's steps that were lost when the model was replaced
         self._last_steps_done = 0  # the highest value of `steps_done` so far
@@ -178,14 +178,6 @@ class Turns:
         """
         if not self._is_attached:
             return False
-        if not self._attachment.welcome.continues_after_end:
-            say(
-                f"this script has ended in round {self._peer.round} of {self._peer.rounds}. The"
-                " daemon is older than the script's gossipd, and waits for another script:"
-                " upgrade it"
-            )
-            self.close()
-            return False
         # The steps of an overlap belong to the next turn, so the script waits for that turn to
         # offer them. A script of several processes drops them instead if it exits. The next turn
         # would load the mixed model by a collective operation, and some processes may be gone.
@@ -220,13 +212,11 @@ class Turns:
         return self._state.model_version, self._handover.guard.changes
 
     @property
-    def is_joint(self) -> bool | None:
-        """Whether the script's weights are a joint model; None if the daemon is too old to tell."""
+    def is_joint(self) -> bool:
+        """Whether the script's weights are a joint model."""
         has_own_steps = self.steps.taken > self._dropped_steps and not self._shows_shared_model
         # The comparison waits for the device, so it comes last.
-        if has_own_steps or self._is_shared_joint is False or not self._handover.loaded.matches():
-            return False
-        return self._is_shared_joint
+        return self._is_shared_joint and not has_own_steps and self._handover.loaded.matches()
 
     def has_done_turn(self) -> bool:
         """Check whether the script is in a turn, and has taken all its steps. Without a learner
@@ -459,7 +449,7 @@ class Turns:
         self.local.begin_turn(self._attachment, turn)
         self._update_peer_round()
         if self._privately is not None:
-            # WAITS sets the overlap to 0. Daemons of 0.1.0 allow one even for a private script.
+            # A private script takes no step before the daemon has counted it.
             self._handle(Script.WAITS)
             try:
                 self._privately.on_turn(asdict(turn))
@@ -478,9 +468,6 @@ class Turns:
     def _add_unfrozen_layers(self) -> None:
         """After an exchange: if the script trains more layers by now, attach again with them."""
         if not self._handover.has_grown():
-            return
-        if not self._attachment.welcome.accepts_new_layers:
-            say("this daemon is too old to exchange layers that are unfrozen later; upgrade it")
             return
         say(
             f"layers were unfrozen: all that is trained takes part from round {self._peer.round} on"

@@ -225,9 +225,6 @@ class Handover:
         segments = attachment.segments
         if segments is None:  # this process gets the correction from the first one
             self._correction.begin_turn(None)
-        elif segments.correction is None:
-            # A daemon of release 0.5.0 puts the correction into the segment `gradient`.
-            self._correction.begin_turn(None if is_zero else segments.gradient)
         else:
             # `in_place` lets the correction add up the gradients in the segments, which saves
             # memory. An overlap forbids that, because the learner uses them during its steps.

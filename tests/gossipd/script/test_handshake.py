@@ -4,7 +4,7 @@ import json
 import pytest
 
 from gossipd.script.protocol import JsonChannel, Refused
-from gossipd.script.transport.handshake import Hello, Welcome
+from gossipd.script.transport.handshake import Hello, TooOld, Welcome
 from learner.errors import LearnerError
 from learner.script.greeting import read_hello
 
@@ -67,25 +67,29 @@ WELCOME = {
 def test_every_field_keeps_its_key_and_unknown_keys_are_ignored(record_type, message):
     record = record_type.from_message(message | {"of_a_later_release": 1})
     assert json.loads(json.dumps(record.to_message())) == message
-    assert len(dataclasses.fields(record)) == len(message)
+    features = {"named_segments", "real_steps", "ends", "grows", "compares", "meanings", "chooses"}
+    assert len(dataclasses.fields(record)) == len(message.keys() - features)
 
 
-def test_what_an_older_script_does_not_say_is_unknown():
-    hello = read_hello({"version": 3, "parameters": [["weight", [2]]]})
-    assert hello == Hello(parameters=[("weight", (2,))])
-    assert hello.has_stepped is hello.follows_clock is hello.why_uncorrected is None
+def without(message, *keys):
+    return {key: value for key, value in message.items() if key not in keys}
 
 
-def test_an_older_daemon_is_not_taken_to_have_newer_features():
-    welcome = Welcome.from_message({"part": 0, "parts": 1, "buffers": True, "starts": True})
-    features = {key for key, value in welcome.to_message().items() if value is True}
-    assert features == {"buffers", "starts"}
+def test_the_last_release_lacks_only_optional_keys():
+    assert read_hello(without(HELLO, "small_frozen", "came_trained")).small_frozen_hashes is None
+    assert not Welcome.from_message(without(WELCOME, "personal_folder")).personal_folder
+
+
+def test_a_welcome_before_the_last_release_is_refused():
+    with pytest.raises(TooOld):
+        Welcome.from_message(without(WELCOME, "chooses"))
 
 
 @pytest.mark.parametrize(
     ("message", "reason"),
     [
-        ({"version": 3}, "malformed: 'parameters' is missing"),
+        (without(HELLO, "best"), "older than 0.8.0"),
+        (without(HELLO, "parameters"), "malformed: 'parameters' is missing"),
         (HELLO | {"parameters": ["weight"]}, "malformed: 'parameters' cannot be"),
         (HELLO | {"samples": "many"}, "malformed: 'samples' cannot be 'many'"),
         (HELLO | {"facts": []}, "malformed: 'facts' cannot be"),

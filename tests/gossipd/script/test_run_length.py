@@ -7,6 +7,7 @@ import tomllib
 import pytest
 
 from gossipd.client import ControlError, Target
+from gossipd.script.protocol import Refused
 from gossipd.script.runs import run_length
 from learner.job.reading import job_from_table
 from learner.schema import as_table
@@ -17,28 +18,38 @@ ME, OTHER = "me", "other"
 class Daemon:
     """Answers as a daemon does."""
 
-    def __init__(self, *, author=ME, round=0, others=(), run="", refuses=False, **training):
-        in_run = {"run": run} if run else {}
+    def __init__(self, *, author=ME, round=0, others=(), run="2-this", refuses=False, **training):
         table = {"model": {"name": "script"}, "training": training}
         job = json.loads(json.dumps(as_table(job_from_table(table, source="test"))))
         self.answers = {
-            "job.show": {"job": job, "author": author, "run": "2-this"},
+            "job.show": {
+                "job": job,
+                "author": author,
+                "author_name": author,
+                "run": "2-this",
+                "chosen_keys": [],
+                "fallback": "",
+                "written_length": {key: training.get(key) for key in ("rounds", "local_steps")},
+            },
             "train.status": {
                 "round": round,
-                "neighbour_states": {str(at): {"round": at, **in_run} for at in others},
+                "neighbour_states": {str(at): {"round": at, "run": run} for at in others},
             },
-            "node.info": {"peer": ME},
+            "node.info": {"peer": ME, "version": "0.8.0"},
         }
         self.refuses, self.submitted = refuses, None
         self.submissions = []
+        self.has_rounds = bool(round or (any(others) and run == "2-this"))
 
     def call(self, target, method, params=None):
         if method != "job.submit":
             return self.answers[method]
         if self.refuses:
             raise ControlError(1, "this peer's role does not permit it")
-        self.submitted = params["job"]["training"]
         self.submissions.append(params)
+        if not self.has_rounds:
+            self.submitted = params["job"]["training"]
+            self.answers["job.show"]["run"] += "+"
         return {"run": self.answers["job.show"]["run"]}
 
     def fitter(self, monkeypatch, *, steps=0, samples=False):
@@ -75,11 +86,20 @@ def test_neighbours_may_still_be_in_the_run_before(monkeypatch):
         Daemon(rounds=30),  # the job says it
         Daemon(round=3),
         Daemon(others=(0, 2)),
-        Daemon(others=(0, 2), run="2-this"),
     ],
 )
-def test_nobody_else_does(monkeypatch, daemon):
+def test_nobody_else_does(monkeypatch, capsys, daemon):
     assert daemon.planned(monkeypatch, 600) is None
+    assert daemon.has_rounds or not daemon.submissions
+    assert not capsys.readouterr().err
+
+
+def test_a_daemon_before_the_last_release_keeps_its_job(monkeypatch):
+    daemon = Daemon()
+    daemon.answers["node.info"]["version"] = "0.7.0"
+    with pytest.raises(Refused, match=r"older than 0\.8\.0.*upgrade it"):
+        daemon.planned(monkeypatch, 600)
+    assert not daemon.submissions
 
 
 def test_a_refusal_is_told(monkeypatch, capsys):
@@ -92,8 +112,9 @@ def test_a_script_describes_itself_once_for_each_run_that_names_no_algorithm(mon
     fitter = daemon.fitter(monkeypatch)
     fitter.fit_current("no optimizer")
     assert not daemon.submissions
-    for run in ("3-next", "3-next", "4-last"):
+    for run in ("3-next", "4-last"):
         daemon.answers["job.show"] |= {"run": run, "chosen_keys": ["name", "weighting"]}
+        fitter.fit_current("no optimizer")
         fitter.fit_current("no optimizer")
     facts = [(params["uncorrected"], params["has_samples"]) for params in daemon.submissions]
     assert facts == [("no optimizer", True)] * 2

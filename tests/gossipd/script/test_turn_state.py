@@ -117,5 +117,5 @@ def test_layers_are_checked_once_in_a_turn():
 
 def test_messages_of_other_releases_are_read():
     assert read_request({"kind": "write", "later": 1}) == Received(Snapshot())
-    later = {"kind": "later", "model": 3, "replace": True, "changed": []}
+    later = {"kind": "later", "model": 3, "replace": True, "changed": [], "joint": False}
     assert read_request(later) == Received(None, Model(3, None))
