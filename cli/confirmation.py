@@ -56,13 +56,6 @@ def _not_empty(text: str) -> str:
     return text
 
 
-def shown_param(answer: Mapping[str, object]) -> dict[str, object]:
-    """Return the parameter `shown` for the method that confirms an answer, unless the daemon is too
-    old to know it.
-    """
-    return {"shown": answer["fingerprint"]} if "fingerprint" in answer else {}
-
-
 @dataclass(frozen=True, slots=True)
 class _Note:
     """What was shown. The first three fields are those of its `Confirmation`."""
@@ -82,7 +75,7 @@ class Confirmation:
     what: str  # for a refusal, as in "the job"
     look_again: str  # the command that shows it
     checked: Sequence[Subject] = ()  # whose notes bind a bare flag; by default the `subjects`
-    job_id: str | None = None  # None if it is about no job, or the daemon is too old to say
+    job_id: str | None = None  # None if it is about no job
     last_confirmed: str = ""  # what the daemon has last had confirmed, by any client
     why_look: str = ""  # if set, a bare flag counts only after a look at the whole, for this reason
 
@@ -176,13 +169,8 @@ def job_confirmation(
     `current` is its fingerprint, and `asks` whether it has anything to confirm now.
     """
     daemon = target.url or os.path.realpath(target.socket_path)
-    job_id = answer.get("job_id")
-    own: list[Subject]
-    if job_id is None:  # an older daemon: a new version can change the name
-        names = {target.job, answer.get("name") or target.job}
-        own = [(command, daemon, "name", name) for name in names]
-    else:
-        own = [(command, daemon, "id", job_id)]
+    job_id = answer["job_id"]
+    own: list[Subject] = [(command, daemon, "id", job_id)]
     with_last_asked = [*own, (command, daemon)]
     return Confirmation(
         with_last_asked if asks else own,

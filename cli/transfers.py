@@ -1,8 +1,7 @@
 """Moves models between this process's files and a daemon, over the control API's connection.
 
 A path alone would not do, because the daemon may see other files: it may run as a service, in a
-container, or on another machine. Only daemons before 0.2.0, which cannot transfer files, are still
-given a path. `daemon.control.transfers` is the other end.
+container, or on another machine. `daemon.control.transfers` is the other end.
 
 For a download, the daemon needs room for a copy in its data directory. If that disk is full, a
 daemon on this machine is asked to write an export directly into a new folder at its destination.
@@ -16,7 +15,7 @@ import shutil
 import stat
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 from urllib.parse import urlencode
@@ -43,10 +42,6 @@ PIECE_BYTES = 1 << 20
 METHOD_REFUSED = 422
 # The file in a downloaded archive that holds the method's result.
 RESULT = "result.json"
-OLDER = (
-    "the running daemon is older than this gossipctl and uses the files that it sees itself, which"
-    " are others in a service, a container or over TCP; restart it with the installed version"
-)
 NOT_DIRECTLY = (
     "The daemon cannot write to {folder} itself, which is usual for a service or a container. Free"
     " some space (gossipctl model list, model delete), or export the model at a partner"
@@ -58,8 +53,6 @@ def export_model(target: Target, path: Path, **params: Any) -> ExportedModel:
     `model.export`. Raises ControlError.
     """
     path = path.absolute()
-    if not _can_transfer(target):
-        return _export_by_path(target, path, params)
     with write_errors(path):
         try:
             size = _download(target, path, params)
@@ -115,25 +108,18 @@ def import_model(target: Target, path: Path) -> ImportedModel:
     API's method `model.import`. Raises ControlError.
     """
     path = path.absolute()
-    if not _can_transfer(target):
-        with _older_paths():
-            return call(target, "model.import", {"path": str(path)})
     with _opened(path) as file:
         size = os.fstat(file.fileno()).st_size
         where = _address(target, "/model", {"name": str(path)})
         headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size)}
         with request(target, "PUT", where, _pieces(file, size, path), headers) as response:
-            # `also` lets that status pass, so that `result_of` raises the method's own error.
-            return cast("ImportedModel", result_of(text_of(target, response, also=METHOD_REFUSED)))
+            return cast("ImportedModel", _result_of(target, response))
 
 
 def gather_models(target: Target, folder: Path, **params: Any) -> Any:
     """Download the files of the API's method `model.gather` (the models of this peer and its
     neighbours) into a folder. Returns the method's result. Raises ControlError.
     """
-    if not _can_transfer(target):
-        with _older_paths():
-            return call(target, "model.gather", {"folder": str(folder), **params})
     with write_errors(folder):
         _unpack(target, "/models", params, folder)
         # The archive's about.json describes how to evaluate the models. If the job brings code,
@@ -164,10 +150,6 @@ def fetch_folder(target: Target, folder: Path, **params: Any) -> None:
     """Download the files of the API's method `model.export_folder` into an empty folder. The
     method's result is written to the file RESULT. Raises ControlError, OSError.
     """
-    if not _can_transfer(target, "/folder"):
-        call(target, "train.status")  # raises if the real cause is an unknown job
-        message = "the running daemon is too old to export a folder; upgrade it, or name a file"
-        raise ControlError(REFUSED, message)
     try:
         _unpack(target, "/folder", params, folder)
     except ControlError as error:
@@ -198,13 +180,12 @@ def _unpack(target: Target, path: str, params: dict[str, Any], folder: Path) -> 
             raise ControlError(REFUSED, f"the daemon's models cannot be read: {error}") from None
 
 
-def _can_transfer(target: Target, path: str = "/model") -> bool:
-    """Return whether the daemon offers file transfers at the URL `path`."""
-    with request(target, "OPTIONS", _address(target, path, {})) as response:
-        # This raises ControlError for each error but 404, which means an older daemon or an unknown
-        # job. In the second case, the caller's next request fails.
-        text_of(target, response, also=404)
-        return response.status != 404
+def _result_of(target: Target, response: HTTPResponse) -> Any:
+    """Return the result of the method behind a transfer. Raises ControlError."""
+    if response.status == 404:
+        call(target, "train.status")  # its error explains an unknown job
+    # `also` lets that status pass, so that `result_of` raises the method's own error.
+    return result_of(text_of(target, response, also=METHOD_REFUSED))
 
 
 def _address(target: Target, path: str, params: dict[str, Any]) -> str:
@@ -239,7 +220,7 @@ def _get(target: Target, path: str, params: dict[str, Any]) -> Iterator[_Body]:
     """Start a download, and yield its body. Raises ControlError."""
     with request(target, "GET", _address(target, path, params)) as response:
         if response.status != 200:
-            result_of(text_of(target, response, also=METHOD_REFUSED))  # raises the daemon's error
+            _result_of(target, response)  # raises the daemon's error
         yield _Body(target, response)
 
 
@@ -280,35 +261,3 @@ def write_errors(path: Path) -> Iterator[None]:
     except OSError as error:
         message = f"cannot write {path}: {error.strerror or error}; choose another place"
         raise ControlError(REFUSED, message, {"kind": "bad_path"}) from None
-
-
-def _export_by_path(target: Target, path: Path, params: dict[str, Any]) -> ExportedModel:
-    """Let an older daemon write the file itself. Raises ControlError, also if the file does not
-    appear here.
-    """
-    before = _stamp_of(path)
-    with _older_paths():
-        result = call(target, "model.export", {"path": str(path), **params})
-    if _stamp_of(path) in (None, before):
-        message = f"the daemon has written {path}, but the file is not here: {OLDER}"
-        raise ControlError(REFUSED, message, {"kind": "bad_path"})
-    return result
-
-
-def _stamp_of(path: Path) -> tuple[int, int, int] | None:
-    """Return the fields of `stat` that change when a file is written; None if there is no file."""
-    with suppress(OSError):
-        metadata = path.stat()
-        return metadata.st_ino, metadata.st_ctime_ns, metadata.st_size
-    return None
-
-
-@contextmanager
-def _older_paths() -> Iterator[None]:
-    try:
-        yield
-    except ControlError as error:
-        data = error.data if isinstance(error.data, dict) else {}
-        if data.get("kind") != "bad_path" and data.get("cause") != "disk":
-            raise
-        raise ControlError(error.exit_code, f"{error}\n{OLDER}", error.data) from None

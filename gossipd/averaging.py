@@ -77,8 +77,7 @@ class Average(Generic[T]):
     - `value`: the mean, in the form of the value that was passed;
     - `peers`: the names of the peers that are in the mean, including this peer;
     - `ids`, `weights`: the ids and weights of these peers, in the same order;
-    - `number`: counts the means with this key, from 1. A daemon of 0.4.0 does not count, and gives
-      0.
+    - `number`: counts the means with this key, from 1.
     """
 
     value: T
@@ -182,8 +181,8 @@ def _post_file(
                 if response.getheader(SHARED_LENGTH):
                     yield response, stack.enter_context(memory.as_file())
                     return
-                # A 404 means a daemon of 0.4.0, or a proxy that has dropped the descriptor. Then
-                # the file is sent through the socket after all. Any other response is a failure.
+                # A 404 means that the descriptor has not arrived, as behind a proxy. Then the file
+                # is sent through the socket after all. Any other response is a failure.
                 if response.status != 404:
                     yield response, response
                     return
@@ -196,11 +195,6 @@ def _failure(target: Target, response: HTTPResponse) -> ControlError:
     """Return the error for a response that has no mean. Raises ControlError for an unexpected HTTP
     status.
     """
-    # An older daemon lacks the path (404), or lacks the method GET on it (405).
-    if response.status in (404, 405):
-        lacking = "average" if response.status == 404 else "last_mean"
-        message = f"this daemon has no {lacking}; upgrade gossipd there, and restart it"
-        return ControlError(REFUSED, message)
     # The daemon reports a failure with the status 422, and describes it in JSON.
     error = json.loads(text_of(target, response, also=422))["error"]
     data = error["data"]

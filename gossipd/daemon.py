@@ -98,7 +98,6 @@ class Daemon:
             "grace": float(grace),
             "masked": "true" if masked else "false",
         }
-        # These two are sent only if they are given, because a daemon of 0.4.0 refuses them.
         if after is not None:
             parameters["after"] = after
         if keep:

@@ -42,7 +42,6 @@ from daemon.advice.consent import (
 from daemon.advice.consent_summary import summary, warnings
 from daemon.job_commands import text_with_job
 from daemon.member_names import KnownMember, MemberNames, NameRefused
-from gossipd.api.releases import has_key
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
 from gossipd.system import shell
 
@@ -158,7 +157,7 @@ def approve(target: Target, arguments: Arguments) -> None:
         name = printable(answer["job"].get("name", ""))
         print(f"this approval is for the job {name}, run {answer['run']}", file=sys.stderr)
 
-    if with_further_change(target, answer):
+    if with_further_change(target):
         if flags.skips_question:
             raise ControlError(REFUSED, text_with_job(CHANGED_MEANWHILE, target.job))
         arguments.shown = None  # the next question shows the change
@@ -245,12 +244,10 @@ def _success_text(answer: ShownJob, *, lowers_threshold: bool) -> str:
     return text
 
 
-def with_further_change(target: Target, approved: ShownJob) -> ShownJob | None:
+def with_further_change(target: Target) -> ShownJob | None:
     """Return a new answer of `job.show` if the owner's data have changed again while the owner was
     approving, so that another approval is needed. Otherwise return None.
     """
-    if not has_key(approved, "data_change"):  # an older daemon
-        return None
     answer = call(target, "job.show")
     return answer if answer["job"] is not None and answer.get("data_change") else None
 

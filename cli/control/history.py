@@ -43,7 +43,7 @@ def _events(target: Target, arguments: Arguments) -> None:
 def _list_events(target: Target, arguments: Arguments) -> EventList:
     params = {"since": arguments.since or 0, "prefix": arguments.prefix}
     answer = call(target, "events.list", params)
-    if arguments.since is not None and answer.get("left_out"):  # older daemons lack the key
+    if arguments.since is not None and answer["left_out"]:
         older = counted(answer["left_out"], "older event")
         print(f"gossipctl: this leaves out {older}; --follow shows all", file=sys.stderr)
     return answer

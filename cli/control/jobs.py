@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cli.confirmation import Confirmation, add_shown_flag, job_confirmation, shown_param
+from cli.confirmation import Confirmation, add_shown_flag, job_confirmation
 from cli.control.approval import YES, approve, confirmation_of, show_code
 from cli.control.catalogue import add_actions
 from cli.control.command import (
@@ -179,8 +179,7 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
 def _share(target: Target, arguments: Arguments) -> None:
     scales_answer = call(target, "data.figures")
     if not scales_answer["figures"]:
-        # The fewest rows from which a scale is shared. Older daemons do not say it, and need 200.
-        least = scales_answer.get("least", 200)
+        least = scales_answer["least"]  # the fewest rows from which a scale is shared
         message = f"no column has numbers in {least} rows (or groups) or more; nothing is sent"
         raise ControlError(REFUSED, message)
     who_gets_them = "Pooled, they go into the job, which also members outside a closed study get."
@@ -205,7 +204,7 @@ def _agree(target: Target, arguments: Arguments) -> None:
     confirmation = _confirmation(target, "data agree", agreement, proposal, "the job or the scale")
     question = "Submit the job with this scale? Training begins anew."
     _confirm(scales(agreement), question, confirmation, arguments)
-    params = {"run": agreement["run"], **shown_param(agreement)}
+    params = {"run": agreement["run"], "shown": agreement["fingerprint"]}
     present(lambda: call(target, "data.agree", params), lambda _: "submitted", arguments)
     confirmation.note_confirmed()
 

@@ -142,9 +142,7 @@ def _name(member: ListedMember) -> str:
 
 def _trains(member: ListedMember) -> str:
     """Say whether a member trains. In place of "yes", name its part of the data if it has one."""
-    # An older daemon sends no key "trains", and only says whether the member has a learner.
-    older = "yes" if member["learner"] else "no"
-    trains = str(member.get("trains", older))
+    trains = member["trains"]
     return trains if trains != "yes" or member["part"] is None else f"part {member['part']}"
 
 

@@ -148,7 +148,7 @@ def _show(target: Target, arguments: Arguments) -> None:
     def fetch(run: str) -> MetricsHistory:
         wanted = params | _run_parameter(run)
         answer: MetricsHistory = call(target, "metrics.get", wanted)
-        if selects_rounds and answer.get("has_run_table"):  # older daemons lack the key
+        if selects_rounds and answer.get("has_run_table"):
             wanted["limit"] = max(arguments.limit, SEARCHED_ROUNDS)
             answer = call(target, "metrics.get", wanted)
         return answer

@@ -147,7 +147,7 @@ def evaluated(answer: ModelEvaluation) -> str:
     """
     lines = plain({key: value for key, value in answer.items() if not isinstance(value, dict)})
     # `last` describes the last model. Its "unit" is that of the predicted number.
-    last: Mapping[str, Any] = answer.get("last") or {}  # older daemons lack it
+    last: Mapping[str, Any] = answer.get("last") or {}
     figures = {**last.get("figures", {}), **answer.get("figures", {})}
     if not figures:
         has_score = answer.get("accuracy") is not None or answer.get("test_loss") is not None
@@ -371,9 +371,7 @@ def _delete(target: Target, arguments: Arguments) -> None:
 
 
 def _delete_checkpoints(target: Target, arguments: Arguments) -> None:
-    params: dict[str, Any] = {"runs": _saved_versions(target, arguments.runs)}
-    if arguments.old:  # daemons of earlier releases do not know this parameter
-        params["old"] = True
+    params = {"runs": _saved_versions(target, arguments.runs), "old": arguments.old}
     present(lambda: call(target, "model.delete", params), deleted, arguments, doing="deleting")
 
 

@@ -29,8 +29,8 @@ def is_id(word: str) -> bool:
 
 
 def listed_runs(target: Target) -> list[DescribedRun]:
-    """Fetch the runs of `gossipctl job runs`, the oldest first. The list is empty if the daemon is
-    too old to list them, or lacks the study package. Raises ControlError.
+    """Fetch the runs of `gossipctl job runs`, the oldest first. The list is empty if the daemon
+    lacks the study package. Raises ControlError.
     """
     try:
         return call(target, "job.runs")["runs"][::-1]

@@ -94,8 +94,8 @@ def _state(run: DescribedRun) -> str:
 
 
 def _owner_count(run: DescribedRun) -> str | None:
-    """Format how many owners took part in all rounds of a run, as in "2 of 3". Returns None for
-    older daemons, which do not list the owners.
+    """Format how many owners took part in all rounds of a run, as in "2 of 3". Returns None if
+    the run lists no owners.
     """
     if not (owners := run.get("owners")):
         return None

@@ -81,7 +81,7 @@ def _runs(target: Target, arguments: Arguments) -> None:
 
 def _begin(target: Target, arguments: Arguments) -> None:
     params = {"without": arguments.without}
-    if arguments.shown:  # an older daemon does not know it
+    if arguments.shown:
         params["shown"] = arguments.shown
     present(lambda: call(target, "job.begin", params), begun, arguments)
 

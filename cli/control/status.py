@@ -6,7 +6,7 @@ Most functions here format one line of the status; a line whose value is None is
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from cli.control import training
 from cli.control.command import SHORT, Arguments, Commands, present, shows, watchable
@@ -14,7 +14,6 @@ from cli.control.members import EXPIRED, role, valid_for
 from cli.control.privacy import secure_sums
 from cli.tables import pairs, size, table
 from cli.terminal import painted
-from gossipd.api.releases import with_defaults
 from gossipd.bases.pin import megabytes
 from gossipd.client import Target, call
 from gossipd.quantities import duration
@@ -35,10 +34,6 @@ if TYPE_CHECKING:
 PLAIN = "  (PLAIN: neither encrypted nor authenticated)"
 SIGNS = {"ok": "ok", "note": "note", "problem": "PROBLEM"}
 # Defaults for the keys that were added later, which daemons of the first release do not send.
-LATER: dict[str, Any] = {
-    "headline": None, "reach": None, "passed_on": None, "duplicate": "", "clock": {"problem": ""},
-    "connections": {}, "checkpoint_bytes": 0, "other_jobs": [],
-}  # fmt: skip
 
 
 def add_commands(commands: Commands) -> None:
@@ -85,7 +80,6 @@ def findings(answer: Diagnosis) -> str:
 
 def status(answer: NodeStatus) -> str:
     """Format the answer of `gossipctl status`."""
-    answer = with_defaults(answer, LATER)
     train = answer["train"]
     job = answer["job"]
     # A daemon that does not listen reports port 0. That is `overlay.addresses.NOWHERE`, which is

@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from cli.control.command import SHORT, Commands, plain, shows, takes_run
 from cli.control.runs import roster
-from cli.tables import DASH, number, pairs, percent, size, table
+from cli.tables import number, pairs, percent, size, table
 from daemon.job.life import State
-from gossipd.api.releases import has_key, with_defaults
 from gossipd.quantities import counted, factor_in_words, plan_in_words
 from gossipd.tasks.metrics import METRICS, shown, title_of
 from learner.metadata.model_figures import OTHER, TOO_GOOD
@@ -32,12 +31,6 @@ if TYPE_CHECKING:
     )
 
 # Defaults for the keys that were added later, which daemons of the first release do not send.
-LATER_KEY_DEFAULTS: dict[str, Any] = {
-    "warnings": (), "earlier_rounds": 0, "step": 0, "steps": 0, "test_loss": None, "reported": None,
-    "merged": None, "best": None, "preparation": None,
-}  # fmt: skip
-
-
 PAUSED = "training is paused after the current batch; to go on: gossipctl train resume"
 MAX_AWAITED = 3  # how many peers the line `waiting` names
 # Plain words for the daemon's verdicts on what a neighbour's model does for this peer.
@@ -123,7 +116,6 @@ def _share(site: SiteShare) -> tuple[str, str, str | None]:
 
 def progress(train: TrainProgress) -> list[tuple[str, Any]]:
     """Return (name, value) lines with the training's state, warnings, round and newest figures."""
-    train = with_defaults(train, LATER_KEY_DEFAULTS)
     state = train["state"] + (f" ({train['reason']})" if train["reason"] else "")
     return [
         ("training", state),
@@ -140,7 +132,7 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
         ("data changed", train.get("data_changed") or None),
         *(("data note", note) for note in train.get("data_notes") or ()),
         ("loss", number(train["loss"])),
-        *(_last(train) if has_key(train, "last") else _last_of_older_daemon(train)),
+        *_last(train),
         ("best model", _best(train)),
         ("patience", train.get("patience_off") or None),
         *(("not shared", reason) for reason in train.get("not_shared") or ()),
@@ -154,8 +146,8 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
 
 
 def _untrained_parts(train: TrainProgress) -> str | None:
-    # Pairs (first, last) of the parts of a shared data set. Older daemons lack the key.
-    ranges = train.get("untrained_parts")
+    # Pairs (first, last) of the parts of a shared data set.
+    ranges = train["untrained_parts"]
     if not ranges:
         return None
     names = [str(first) if first == last else f"{first} to {last}" for first, last in ranges]
@@ -177,8 +169,8 @@ def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
     if not time or time["steps_share"] is None:
         return []
     rounds = counted(time["rounds"], "round")
-    # The factor by which `scaffold` has shortened the last steps. An older daemon sends none.
-    factor = time.get("step_factor", 1.0)
+    # The factor by which `scaffold` has shortened the last steps.
+    factor = time["step_factor"]
     return [
         ("in steps", f"{100 * time['steps_share']:.0f} % of the time, in the last {rounds}"),
         ("traffic", f"{size(time['bytes_sent'])} sent, {size(time['bytes_received'])} received"),
@@ -213,17 +205,6 @@ def _last(train: TrainProgress) -> list[tuple[str, Any]]:
         ("last model", f"round {last['round']}: {last['text']}" if last else None),
         ("its mixing", f"accuracy {before} before, {after} after" if last and is_mixing else None),
         ("reported", reported({"reported": own_metrics}) or None),
-    ]
-
-
-def _last_of_older_daemon(train: TrainProgress) -> list[tuple[str, Any]]:
-    """Like `_last`, for a daemon whose status lacks the key `last`."""
-    before = percent(train["accuracy_before"])
-    after = percent(train["accuracy_after"])
-    return [
-        ("accuracy", f"{before or DASH} before mixing, {after} after" if after else None),
-        ("test loss", None if after else number(train["test_loss"])),
-        ("reported", reported(train) or None),
     ]
 
 
@@ -281,13 +262,13 @@ def _best(train: TrainProgress) -> str | None:
         return f"none is chosen: {train['not_chosen']}" if train.get("not_chosen") else None
     loss = number(best["test_loss"])
     figure = percent(best["accuracy"]) or (f"loss {loss}" if loss else "no figure")
-    # "by" is the metric by which the model was chosen. Older daemons do not send it. They have
-    # chosen by the loss if they send no score, or a score that is the negated loss.
+    # "by" is the metric by which the model was chosen. An earlier release has not stored it. It has
+    # chosen by the loss if it has stored no score, or a score that is the negated loss.
     score = best.get("score")
     is_by_loss = score is None or -score == best["test_loss"]
     by = best.get("by", "loss" if is_by_loss else "training.best_by")
     why = "lowest loss" if by == "loss" else f"best by {title_of(by)}"
-    # Older daemons send no text either. TOO_GOOD says that the figure is optimistic, because the
+    # Such a model has no text either. TOO_GOOD says that the figure is optimistic, because the
     # model was chosen on the same records.
     text = best.get("text") or f"{figure}; {TOO_GOOD}"
     return f"round {best['round']}: {text} ({why}; gossipctl model export --best FILE)"
@@ -299,7 +280,7 @@ def _merge(train: TrainProgress) -> str | None:
         return str(final["text"])
     if not (merged := train["merged"]):
         return None
-    if merged["equal"]:  # from an older daemon, which sends no verdict
+    if merged["equal"]:
         return "all peers have the same model"
     return f"averaged with {merged['models']} models of other peers after the last round"
 

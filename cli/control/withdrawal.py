@@ -9,7 +9,7 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING
 
-from cli.confirmation import Confirmation, add_shown_flag, job_confirmation, shown_param
+from cli.confirmation import Confirmation, add_shown_flag, job_confirmation
 from cli.control.approval import YES, approve_command
 from cli.control.command import Arguments, Commands, present
 from cli.printable import printable
@@ -72,7 +72,7 @@ def _withdraw(action: str, target: Target, arguments: Arguments) -> None:
         except ControlError:
             call(target, method, {"delete": False})  # an owner's no is never refused
             raise ControlError(REFUSED, OTHER_COPIES.format(deletion.look_again)) from None
-        params = {"delete": True, **shown_param(copies)}
+        params = {"delete": True, "shown": copies["fingerprint"]}
         present(lambda: call(target, method, params), view, arguments)
         deletion.note_confirmed()
         return
@@ -84,7 +84,8 @@ def _withdraw(action: str, target: Target, arguments: Arguments) -> None:
     deletion = _deletion(action, target, answer, arguments)
     deletion.note_shown()
     if sys.stdin.isatty() and _wants_deletion():
-        for description in call(target, method, {"delete": True, **shown_param(answer)})["deleted"]:
+        params = {"delete": True, "shown": answer["fingerprint"]}
+        for description in call(target, method, params)["deleted"]:
             print(f"deleted: {printable(description)}")
         deletion.note_confirmed()
     else:
@@ -97,7 +98,7 @@ def _deletion(
     # Without a daemon, each command has a reader with a socket of its own.
     if (data_dir := local_data_dir(target, arguments)) is not None:
         target = target._replace(socket_path=data_dir / "control.sock")
-    current = fingerprint(shown_param(copies) or copies["copies"])  # an older daemon has only these
+    current = fingerprint({"shown": copies["fingerprint"]})
     look_again = text_with_job(f"gossipctl job {action}", target.job)
     return job_confirmation(
         "--delete", target, copies, current=current, what="the copies", look_again=look_again

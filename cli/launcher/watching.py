@@ -93,8 +93,8 @@ class Watcher:
         try:
             answer = self._daemon.call("events.list", since=self._last_seq, limit=MAX_EVENTS)
             self._show_log(with_events=False)
-            # "left_out" counts the events beyond the limit. Older daemons lack the key.
-            if self._last_seq and answer.get("left_out"):
+            # "left_out" counts the events beyond the limit.
+            if self._last_seq and answer["left_out"]:
                 self._display.say(MISSED_EVENTS)
             for event in answer["events"]:
                 self._last_seq = event["seq"]
@@ -162,7 +162,7 @@ class Watcher:
         """Say once in each run what slows it down. After the last round, the script reports that
         itself.
         """
-        time_use = status.get("time")  # older daemons lack the key
+        time_use = status["time"]
         if not time_use or status["state"] != State.TRAINING or status["merged"] is not None:
             return
         # `too_slow` is a warning, and `limit` names the bottleneck. Each is empty if there is none.

@@ -85,7 +85,7 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
             if approves:
                 _approve_unasked(target, answer)
                 # A change of the owner's data still waits if the flag has not covered it.
-                if asks and (changed := with_further_change(target, answer)):
+                if asks and (changed := with_further_change(target)):
                     _ask(target, changed)
             elif asks:
                 _ask(target, answer)
@@ -167,7 +167,7 @@ def _ask(target: Target, answer: ShownJob) -> None:
         if _approve(target, answer, arguments | ({"later": True} if reply in LATER else {})):
             confirmation.note_confirmed()
         # The owner's data may have changed again while the question was open.
-        if changed := with_further_change(target, answer):
+        if changed := with_further_change(target):
             _ask(target, changed)
     else:
         print(f"not approved: {what_stays(answer)}. Later: gossipctl job approve")

@@ -139,8 +139,7 @@ def _expecting_script(target: Target) -> Iterator[None]:
     """Keep a call of the API's method `script.expect` open during the block. This tells the daemon
     that a script is coming, so that the first round waits for it.
 
-    The daemon does not answer while the call is open. An older daemon that lacks the method answers
-    with an error, which is ignored. Raises ControlError.
+    The daemon does not answer while the call is open. Raises ControlError.
     """
     request = {"jsonrpc": "2.0", "id": 1, "method": "script.expect", "params": {}}
     headers = {"Content-Type": "application/json", **target.headers()}

@@ -24,10 +24,6 @@ from learner.job.lengths import open_length_keys, with_length_of
 from learner.job.reading import default_script_job, job_from_table
 from learner.job.settings import Job
 
-# The releases whose daemons refuse a job with the section [plan]. `as_submitted` writes an empty
-# one if the job's file leaves the plan to gossipd (`leaves_plan`).
-WITHOUT_PLANS = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
-
 
 def submit_job(daemon: Daemon, job: Job | None, partial: dict[str, Any] | None = None) -> None:
     """Submit `job`, which comes from --job, unless it is the network's job already. Raises
@@ -44,16 +40,13 @@ def submit_job(daemon: Daemon, job: Job | None, partial: dict[str, Any] | None =
         if shown["job"] is not None or daemon.call("node.status")["role"] != "founder":
             return
         job = default_script_job()
-    if daemon.call("node.info")["version"].startswith(WITHOUT_PLANS):
-        job = replace(job, leaves_plan=False)
     if shown["job"] is None:
         daemon.call("job.submit", job=as_submitted(job))
         return
     template = shown.get("template")  # only if this peer has submitted the job
     # The rounds and steps that the job's file has set, each None if it was left open. "is_assumed"
-    # says that they are a guess, because an earlier release has posted the job. Older daemons lack
-    # the key.
-    length = shown.get("written_length")
+    # says that they are a guess, because an earlier release has posted the job.
+    length = shown["written_length"]
     if _is_template(shown, job):
         return
     # If the daemon knows the file exactly, `job` is certainly another one.
@@ -63,8 +56,8 @@ def submit_job(daemon: Daemon, job: Job | None, partial: dict[str, Any] | None =
         if template and length:
             daemon.call("job.submit", job=as_submitted(job), for_later_runs=True)
         return
-    # The new version should keep the script's fit. A daemon keeps it by itself if it reports
-    # `length`, or has fitted the run from its template. Otherwise write the fit into the job;
+    # The new version should keep the script's fit. The daemon does that if it reports `length`, or
+    # has fitted the run from its template. Otherwise write the fit into the job;
     # `length_keys=None` says that no key of the run length is left open.
     if not length and not _is_fitted_from_template(shown):
         job = replace(_as_fitted(job, shown), length_keys=None)
@@ -101,7 +94,7 @@ def _may_be_file_of(shown: ShownJob, job: Job) -> bool:
             return True
     if _is_fitted_from_template(shown):  # the run comes from that template, and so not from `job`
         return False
-    return _is_current(_as_fitted(job, shown), _network_job(shown), shown.get("chosen_keys", []))
+    return _is_current(_as_fitted(job, shown), _network_job(shown), shown["chosen_keys"])
 
 
 def _network_job(shown: ShownJob) -> Job:
@@ -124,7 +117,7 @@ def _as_fitted(job: Job, shown: ShownJob) -> Job:
     weighting = current.algorithm.weighting
     # `algorithm_keys` lists the keys of [algorithm] that the file sets; None means all.
     is_written = job.algorithm_keys is None or WEIGHTING in job.algorithm_keys
-    is_chosen = WEIGHTING in shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing
+    is_chosen = WEIGHTING in shown["chosen_keys"]
     if is_written or is_chosen or weighting == job.algorithm.weighting:
         return job
     keys = (*(job.algorithm_keys or ()), WEIGHTING)

@@ -2,8 +2,8 @@
 
 `terms` is the entry point. Its details follow the short text of `consent_summary`.
 
-Most functions take an `answer`: the reply of the API method `job.show`. It may come from a daemon
-of an earlier release, so some keys may be missing. `gossipd.api.approval.ShownJob` explains them.
+Most functions take an `answer`: the reply of the API method `job.show`.
+`gossipd.api.approval.ShownJob` explains its keys.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import sys
 from difflib import unified_diff
 from typing import TYPE_CHECKING, Any
 
-from gossipd.api.releases import has_key
 from gossipd.bases.pin import megabytes
 from gossipd.fingerprints import fingerprint
 from gossipd.inputs.columns import UNSEEN
@@ -67,10 +66,6 @@ STILL_OPEN = (
     "It can find out whether a file exists, with its size and dates, and use all cores, memory and"
     " disk space."
 )
-OLD_LIMITS = (
-    "The running daemon is of an earlier version, which does not keep it from changing your"
-    " files or reaching your other programs; restart the daemon before you approve."
-)
 REPEAT_KEYS = {"seed", "training.start"}  # the settings that a plain repeat changes
 MECHANISM = "privacy.mechanism"
 NOISE_KEYS = {"privacy.epsilon", "privacy.delta", "privacy.clip"}  # unused without a mechanism
@@ -124,9 +119,7 @@ def approval_fingerprint(answer: ShownJob) -> str:
 
 
 def shown_data(answer: ShownJob) -> ApprovalParams:
-    """Return the argument `data_digest`, unless the daemon is too old to know it."""
-    if not has_key(answer, "data_change"):
-        return {}
+    """Return the argument `data_digest`."""
     change = answer["data_change"]
     return {"data_digest": change["digest"] if change else ""}
 
@@ -190,9 +183,6 @@ def _sandbox_lines(brought: BroughtCode) -> list[str]:
     gaps_sentence = f"This machine cannot keep it from {' and '.join(not_prevented)}."
     if NOT_CONFINED in not_prevented:
         return [f"{gaps_sentence} It can do all that you can."]
-    # A daemon of an earlier release does not say what the code can read.
-    if not has_key(brought, "reads"):
-        return [gaps_sentence if not_prevented else CLOSED, OLD_LIMITS]
     places = [f"  {printable(place)}" for place in brought["reads"]]
     return [
         CAN_READ,
@@ -395,9 +385,7 @@ def changes_by_key(answer: ShownJob) -> dict[str, str]:
     If differential privacy was turned off, that comes first, and its settings are left out: another
     ε would read as weaker privacy, and not as none.
     """
-    texts = answer.get("changes") or []
-    # An earlier release sends no `changed_keys`. The texts then serve as keys.
-    changes = dict(zip(answer.get("changed_keys") or texts, texts, strict=True))
+    changes = dict(zip(answer["changed_keys"], answer["changes"] or [], strict=True))
     if MECHANISM not in changes or answer["job"]["privacy"]["mechanism"] != "none":
         return changes
     others = {key: text for key, text in changes.items() if key not in {MECHANISM, *NOISE_KEYS}}

@@ -10,8 +10,8 @@ There are two ways:
 Rules kept here:
 - the values are copied out of the shared memory before they are checked, so the caller cannot
   change them after the check;
-- without usable shared memory, the answer is 404, and nothing has happened. A daemon of release
-  0.4.0 answers the same, so in both cases the client falls back to `POST /average`;
+- without usable shared memory, the answer is 404, and nothing has happened. The client then
+  falls back to `POST /average`;
 - a mean that cannot be written to the memory goes into the answer's body.
 """
 

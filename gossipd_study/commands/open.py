@@ -75,7 +75,6 @@ def _home_link(target: Target, config: Config, arguments: argparse.Namespace) ->
 
     It leads there if the user has several data directories and has named none."""
     from gossipd.system.users import browser_user
-    from gossipd_study.commands.dashboard import new_link
     from gossipd_study.home.directories import data_directories, register
 
     has_several = False
@@ -90,12 +89,7 @@ def _home_link(target: Target, config: Config, arguments: argparse.Namespace) ->
         "command": _command_to_resume(config, arguments),
         "is_remote": bool(arguments.port or os.environ.get("SSH_CONNECTION")),
     }
-    try:
-        answer = call(target, "home.open", params)
-    except ControlError as error:
-        if (error.data or {}).get("kind") != "method_not_found":
-            raise
-        return new_link(target, arguments.port, read_only=False)  # an earlier release still runs
+    answer = call(target, "home.open", params)
     if has_several and not config.node.data_dir:
         answer["url"] = answer["url"].replace("#", "home.html#")
     return answer

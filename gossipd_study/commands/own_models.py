@@ -62,9 +62,6 @@ def gathered(target: Target) -> Iterator[Path]:
         folder = Path(name)
         gather_models(patient, folder, moments=1, neighbours=False)
         about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
-        if "partners" not in about:  # an older daemon
-            about["partners"] = had_partners(history_of(target))
-            (folder / "about.json").write_text(json.dumps(about), encoding="utf-8")
         model = json.loads(about["job"])["model"]
         # Only an exported file has the buffers that a peer keeps, and names this peer's site.
         needs_file = model["buffers"] == "keep" or model.get("site_intercepts")

@@ -9,13 +9,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from cli.control.command import OLDER, RESTART, Arguments, Commands, chosen_run, present, takes_run
+from cli.control.command import Arguments, Commands, chosen_run, present, takes_run
 from cli.control.run_names import finding_run
 from cli.printable import printable, printable_answer
 from cli.tables import size
 from cli.whole_files import written
 from cli.without_daemon import also_without_daemon
-from gossipd.api.releases import has_key
 from gossipd.client import USAGE, ControlError, Target
 
 if TYPE_CHECKING:
@@ -76,11 +75,9 @@ def _compared(target: Target, facts: Facts) -> Facts:
 
     if not facts.trains:
         return facts
-    if not has_key(facts.record, "comparison"):
-        return replace(facts, not_compared=f"{OLDER}; {RESTART}.")
     comparison = facts.record["comparison"] or {}
     if not _is_current(comparison, facts):
-        if not has_key(facts.status, "state"):  # an earlier run
+        if not facts.status.get("state"):  # an earlier run
             return replace(
                 facts, not_compared="gossipctl compare was not run at the end of the run."
             )

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from cli.control.command import Arguments, Commands, shows
 from cli.printable import printable
 from cli.tables import table
-from gossipd.client import ControlError, Target, call
+from gossipd.client import Target, call
 from gossipd_study.site_figures.sites_in_words import in_words
 
 if TYPE_CHECKING:
@@ -38,22 +38,12 @@ def add_commands(commands: Commands) -> None:
 def keep(target: Target, answer: ModelComparison) -> None:
     """Let the daemon keep an answer of `gossipctl compare`, for the report and the table of sites.
 
-    Older daemons keep a part of it, or nothing. Raises ControlError."""
+    Raises ControlError."""
     means = {name.replace(" ", "_"): figure for name, figure in answer["all"].items()}
     result = {name: answer[name] for name in ("figure", "records", "round")} | means
-    for params in ({"result": result, "whole": answer}, {"result": result}):
-        try:
-            kept = call(target, "model.compared", params)
-        except ControlError as error:
-            kind = error.data.get("kind") if isinstance(error.data, dict) else None
-            if kind not in ("method_not_found", "invalid_params"):
-                raise
-            continue
-        if why := kept.get("withheld"):
-            print(
-                f"gossipctl: others no longer see your figures: {printable(why)}", file=sys.stderr
-            )
-        return
+    kept = call(target, "model.compared", {"result": result, "whole": answer})
+    if why := kept.get("withheld"):
+        print(f"gossipctl: others no longer see your figures: {printable(why)}", file=sys.stderr)
 
 
 def _sites(target: Target, arguments: Arguments) -> None:

@@ -270,7 +270,7 @@ def discard(directory: Directory, shown: str = "") -> None:
     if not drafts:
         raise ControlError(REFUSED, NO_DRAFT)
     draft = drafts[0]  # a directory has at most one
-    if differs(shown, draft.get("fingerprint", "")):  # an older daemon gives none
+    if differs(shown, draft["fingerprint"]):
         raise ControlError(REFUSED, changed_meanwhile("the draft"))
     job = draft["job"]
     if directory.is_running():

@@ -7,8 +7,6 @@ The daemon sums up the sites' statements as the `contributions` of job.record
 - "is_complete" and "gaps": whether all sites are known, and why some may be missing;
 - "model_sha256": the hash of this site's final model, '' before the end;
 - "own": how this site and its present data relate to the model.
-
-The dictionary is empty if it comes from a daemon of an earlier release.
 """
 
 from __future__ import annotations

@@ -7,15 +7,13 @@ earlier release trained, is missing or None.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from cli.control.jobs import job as toml_of
 from cli.control.privacy import epsilons
 from cli.control.run_names import find_run, listed_runs
 from cli.printable import printable, printable_answer
-from gossipd.api.releases import has_key
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 from gossipd.script.runs.credentials import without_credentials
 from gossipd.tasks import DEFAULT, Task, task_named
@@ -167,8 +165,8 @@ def gather(target: Target, run: str = "") -> Facts:
     job["job"] = without_credentials(job["job"])
     train_status = call(target, "train.status")
     is_current = train_status["job"] is not None and train_status["job"].get("run") == job["run"]
-    record = _if_supported(lambda: call(target, "job.record", run_params))
-    sites = _if_supported(lambda: call(target, "model.sites", {}))
+    record = call(target, "job.record", run_params)
+    sites = call(target, "model.sites", {})
     evaluation: ModelEvaluation = unknown()
     reason = ""
     try:
@@ -193,7 +191,7 @@ def gather(target: Target, run: str = "") -> Facts:
         not_evaluated=reason,
         spent=_spent_epsilon(job["job"].get("privacy", {}), record),
         status=train_status if is_current else unknown(),
-        answer=_if_supported(lambda: call(target, "job.results", run_params))
+        answer=call(target, "job.results", run_params)
         if _has_joint_results(job["job"])
         else unknown(),
     )
@@ -221,22 +219,8 @@ def _fetch_rounds(target: Target, run_params: dict[str, Any]) -> list[StoredRoun
     """Fetch the metrics of up to POINTS evenly spread rounds, and of the newest one."""
     # The last round has two rows if there was a merge: the newest one says so.
     newest = call(target, "metrics.get", {"limit": 1, **run_params})["history"]
-    sampled = _if_supported(lambda: call(target, "metrics.get", {"points": POINTS, **run_params}))
-    # Daemons of the first release do not know `points`.
-    if not has_key(sampled, "history"):
-        sampled = call(target, "metrics.get", {"limit": POINTS})
+    sampled = call(target, "metrics.get", {"points": POINTS, **run_params})
     return [*sampled["history"], *newest]
-
-
-def _if_supported(ask: Callable[[], Answer]) -> Answer:
-    """Call a method; return {} if the daemon is too old to know it or a parameter."""
-    try:
-        return ask()
-    except ControlError as error:
-        kind = error.data.get("kind") if isinstance(error.data, dict) else None
-        if kind in ("method_not_found", "invalid_params"):
-            return cast("Answer", unknown())
-        raise
 
 
 def _spent_epsilon(privacy: dict[str, Any], record: RunRecord) -> float | None:

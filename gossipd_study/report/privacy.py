@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 from cli.control.privacy import not_counted
 from cli.tables import size
-from gossipd.api.releases import has_key
 from gossipd_study.report.document import Block, Paragraph, Table
 from gossipd_study.report.facts import Facts
 
@@ -133,8 +132,6 @@ def _attack_result(meter: MeterReading, *, is_masked: bool) -> Paragraph:
 
 def sent(facts: Facts) -> list[Block]:
     """Sum up what this site has sent, by kind and by receiver, the largest first."""
-    if not has_key(facts.record, "sent"):
-        return []
     entries = facts.record["sent"]
     if not entries:
         return [Paragraph("Nothing of this run was sent to other sites.")]

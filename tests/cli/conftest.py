@@ -37,13 +37,25 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(data)
 
-    def do_OPTIONS(self):
-        """Like a daemon before 0.2.0, it has no paths for the files of models."""
-        self.send_error(404)
+    def do_PUT(self):
+        """The upload of a model. Only the first job exists."""
+        daemon = self.server.daemon
+        daemon.uploads[self.path] = self.rfile.read(int(self.headers["Content-Length"]))
+        if self.path.startswith("/model/"):
+            self.send_error(404)
+            return
+        data = json.dumps({"result": daemon.results["model.import"]}).encode()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(data)))
+        self.end_headers()
+        self.wfile.write(data)
 
     def do_GET(self):
         """The websocket: a subscription is acknowledged, then the canned events are sent."""
         self.close_connection = True
+        if self.path.startswith("/model"):
+            self.send_error(404)
+            return
         daemon = self.server.daemon
         daemon.headers.append(dict(self.headers))
         if not daemon.accepts_websockets:
@@ -103,12 +115,12 @@ class FakeDaemon:
     def __init__(self):
         self.results = {}
         self.errors = {}
-        self.without = ""  # a parameter that an older daemon does not know
         self.reply = None
         self.stream = []
         self.accepts_websockets = True
         self.closes_in_order = True
         self.requests = []
+        self.uploads = {}  # by path
         self.headers = []
         self.address = None
 
@@ -117,10 +129,6 @@ class FakeDaemon:
             return self.reply
         request = json.loads(body)
         response = {"jsonrpc": "2.0", "id": request["id"]}
-        if self.without in request["params"]:
-            data = {"kind": "invalid_params"}
-            error = {"code": -32602, "message": f"no {self.without}", "data": data}
-            return 200, json.dumps(response | {"error": error})
         if request["method"] in self.errors:
             return 200, json.dumps(response | {"error": self.errors[request["method"]]})
         return 200, json.dumps(response | {"result": self.results[request["method"]]})
@@ -207,7 +215,8 @@ def train_status():
         "accuracy_before": 0.9, "accuracy_after": 0.934, "test_loss": 0.2,
         "consensus_distance": 0.00012, "spectral_gap": 0.5, "staleness": None,
         "neighbours": 2, "missing": 0, "round_s": 0.25,
-        "wait_s": 0.1, "bytes_sent": 5200,
+        "wait_s": 0.1, "bytes_sent": 5200, "reported": None, "merged": None, "last": None,
+        "best": None, "preparation": None, "untrained_parts": [], "time": None,
     }  # fmt: skip
 
 
@@ -225,7 +234,7 @@ def status(train_status):
         "reach": {"subject": "reach", "state": "ok", "found": "others can dial it", "remedy": ""},
         "train": train_status,
         "paused": False, "traffic": {}, "cpu_s": 1.0, "rss_bytes": 60_500_000,
-        "checkpoint_bytes": 1_200_000_000,
+        "checkpoint_bytes": 1_200_000_000, "other_jobs": [],
         "job": {"name": "digits", "version": 2, "digest": "d1", "run": "2-d1", "refused": "",
                 "author": "a" * 52},
     }  # fmt: skip
@@ -238,7 +247,8 @@ def members():
             "peer": letter * 52, "name": f"host-{letter}", "state": "alive",
             "addresses": ["wss://127.0.0.1:1"], "incarnation": 1, "learner": True, "part": None,
             "self": False, "neighbour": True, "role": "member",
-            "expires_at": time.time() + 30 * 86400, "train": "training", **changes,
+            "expires_at": time.time() + 30 * 86400, "train": "training", "trains": "yes",
+            **changes,
         }  # fmt: skip
 
     return [member("a", self=True, neighbour=False, part=1), member("b", state="dead")]

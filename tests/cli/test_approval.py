@@ -27,6 +27,7 @@ def waiting(daemon, status, data_dir):
         "job.show": {
             "run": RUN, "author": "a" * 52, "unapproved": "it would train on your data",
             "private_data": "folder:/scans", "job": json.loads(json.dumps(as_table(Job()))),
+            "job_id": "", "data_change": None, "changes": None, "changed_keys": [],
         },
         "job.approve": {"run": RUN, "approved": True},
     }  # fmt: skip
@@ -78,7 +79,7 @@ def test_a_terminal_asks_with_the_text_of_the_approval(
     assert "folder:/scans" in shown
     assert "Train this job on your data? y: yes;" in shown
     calls = [params for method, params in daemon.calls if method == "job.approve"]
-    assert calls == ([] if approved is None else [{"run": RUN, **approved}])
+    assert calls == ([] if approved is None else [{"run": RUN, "data_digest": "", **approved}])
     assert ("not approved" in shown) == (approved is None)
 
 
@@ -128,7 +129,7 @@ def test_a_script_approves_the_first_job_only(daemon, waiting, capsys):
 
 
 CODE = {"file": "net.py", "text": "a = 1\nb = 3\n", "hash": "f" * 64, "before": "a = 1\nb = 2\n",
-        "not_prevented": []}  # fmt: skip
+        "not_prevented": [], "reads": []}  # fmt: skip
 
 
 def test_an_owner_reads_the_code_of_a_job_and_what_has_changed(daemon, waiting, typed, capsys):
@@ -139,14 +140,13 @@ def test_an_owner_reads_the_code_of_a_job_and_what_has_changed(daemon, waiting, 
     assert "net.py, 2 lines, 2 lines changed" in shown
     assert "    a = 1\n  - b = 2\n  + b = 3\n" in shown
     assert "cannot read your other files or use the network" in shown
-    assert daemon.calls[-1] == ("job.approve", {"run": RUN, "code": "f" * 64})
+    assert dict(daemon.calls)["job.approve"] == {"run": RUN, "data_digest": "", "code": "f" * 64}
 
 
 @pytest.mark.parametrize(
     ("told", "said", "unsaid"),
     [
         ({"reads": ["/data/\x1b[2J"]}, "  /data/\\x1b[2J\nIt cannot read your other", "earlier"),
-        ({}, "does not keep it from changing your files", "Nor can it"),
         ({"reads": [], "not_prevented": ["the network"]}, "keep it from the network", "It cannot"),
         ({"reads": [], "not_prevented": ["your files"]}, "all that you can", "It can read"),
     ],

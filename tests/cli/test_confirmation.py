@@ -18,7 +18,7 @@ NEXT_RUN = "2-fedcba9876543210"
 JOB = json.loads(json.dumps(as_table(job_from_table({"name": "ward"}, source=""))))
 CODE = {"file": "net.py", "text": "pass", "hash": "c" * 64, "before": None}
 CODE |= {"not_prevented": [], "reads": []}
-COPIES = {"copies": ["ward.csv"], "stays": []}
+COPIES = {"copies": ["ward.csv"], "stays": [], "job_id": "", "fingerprint": "f0"}
 
 
 def sums_among(letters):
@@ -36,14 +36,25 @@ ANSWERS = {
         "unapproved": "it would train on your data",
         "private_data": "folder:/scans",
         "data_change": None,
+        "changes": None,
+        "changed_keys": [],
+        "job_id": "",
+        "approved_run": "",
         "job": JOB,
         "sums": sums_among("abcd"),
     },
     "job.approve": {"run": RUN, "approved": True},
-    "data.figures": {"run": RUN, "figures": {"age": [50, 9]}, "in_job": {"age": [60, 10]}},
+    "data.figures": {
+        "run": RUN,
+        "job_id": "",
+        "figures": {"age": [50, 9]},
+        "in_job": {"age": [60, 10]},
+    },
     "data.share": {},
     "data.scales": {
         "run": RUN,
+        "job_id": "",
+        "fingerprint": "f0",
         "owners": ["a"],
         "changed": {"age": {"job": [60, 10], "agreed": [50, 9]}},
     },
@@ -63,7 +74,7 @@ CHANGES = {
     "job of figures": ("data share", "--yes", {"run": NEXT_RUN}),
     "figures": ("data share", "--yes", {"figures": {"age": [40, 9]}}),
     "scale": ("data agree", "--yes", {"changed": {"age": {"job": [60, 10], "agreed": [1, 1]}}}),
-    "copies": ("job withdraw", "--delete", {"copies": ["ward.csv", "new.csv"]}),
+    "copies": ("job withdraw", "--delete", {"fingerprint": "of two copies"}),
 }
 
 
@@ -162,81 +173,72 @@ def test_which_looks_count(owner, look, approval, expected):
 
 def test_a_look_at_one_job_does_not_hold_up_another(owner):
     owner.types("--job ward job approve")
-    owner.change({"run": NEXT_RUN, "job": JOB | {"name": "letters"}})
+    owner.change({"job_id": "22", "run": NEXT_RUN, "job": JOB | {"name": "letters"}})
     assert owner.types("--job letters job approve --yes")[0] == 0
 
 
-@pytest.fixture
-def of_today(owner):
-    """An owner whose daemon says which job it means, and what was approved last."""
-    owner.change({"job_id": "", "approved_run": ""})
-    return owner
-
-
 @pytest.mark.parametrize("approved_run", ["", RUN])
-def test_a_look_counts_also_if_the_job_does_not_wait(of_today, approved_run):
-    of_today.change({"unapproved": "", "sums": None, "approved_run": approved_run})
-    of_today.types("job show")
-    of_today.change({"run": NEXT_RUN, "unapproved": "it would train on your data"})
-    assert of_today.types("job approve --yes")[0] == REFUSED
+def test_a_look_counts_also_if_the_job_does_not_wait(owner, approved_run):
+    owner.change({"unapproved": "", "sums": None, "approved_run": approved_run})
+    owner.types("job show")
+    owner.change({"run": NEXT_RUN, "unapproved": "it would train on your data"})
+    assert owner.types("job approve --yes")[0] == REFUSED
 
 
 @pytest.mark.parametrize(("command", "flag", "changes"), CHANGES.values(), ids=CHANGES)
 @pytest.mark.parametrize(("before", "after"), [("--job ward", ""), ("", "--job new")])
-def test_another_name_does_not_undo_a_look(of_today, command, flag, changes, before, after):
-    of_today.types(f"{before} {command}")
-    of_today.change(changes | {"job": JOB | {"name": "new"}, "name": "new"})
-    assert of_today.types(f"{after} {command} {flag}")[0] == REFUSED
-    assert of_today.confirmed() == []
+def test_another_name_does_not_undo_a_look(owner, command, flag, changes, before, after):
+    owner.types(f"{before} {command}")
+    owner.change(changes | {"job": JOB | {"name": "new"}, "name": "new"})
+    assert owner.types(f"{after} {command} {flag}")[0] == REFUSED
+    assert owner.confirmed() == []
 
 
-def test_after_another_job_has_asked_a_bare_flag_must_name_its_job(of_today):
-    of_today.change({"job_id": "22", "run": NEXT_RUN})
-    of_today.types("--job two job approve")
-    of_today.change({"job_id": "", "run": RUN})
-    code, text = of_today.types("job approve --yes")
-    assert (code, of_today.confirmed()) == (REFUSED, [])
+def test_after_another_job_has_asked_a_bare_flag_must_name_its_job(owner):
+    owner.change({"job_id": "22", "run": NEXT_RUN})
+    owner.types("--job two job approve")
+    owner.change({"job_id": "", "run": RUN})
+    code, text = owner.types("job approve --yes")
+    assert (code, owner.confirmed()) == (REFUSED, [])
     assert "another job" in text
-    assert f"the job ward, run {RUN}" in of_today.types("--job ward job approve --yes")[1]
+    assert f"the job ward, run {RUN}" in owner.types("--job ward job approve --yes")[1]
 
 
-def test_polling_a_job_that_does_not_wait_holds_up_no_other(of_today):
-    of_today.change({"job_id": "22", "run": NEXT_RUN, "unapproved": "", "sums": None})
-    of_today.types("--job two job show")
-    of_today.change({"job_id": "", "run": RUN, "unapproved": "it would train on your data"})
-    assert of_today.types("job approve --yes")[0] == 0
+def test_polling_a_job_that_does_not_wait_holds_up_no_other(owner):
+    owner.change({"job_id": "22", "run": NEXT_RUN, "unapproved": "", "sums": None})
+    owner.types("--job two job show")
+    owner.change({"job_id": "", "run": RUN, "unapproved": "it would train on your data"})
+    assert owner.types("job approve --yes")[0] == 0
 
 
 @pytest.mark.parametrize("looks_again", [True, False])
-def test_a_loop_approves_each_version(of_today, looks_again):
-    of_today.change({"unapproved": "", "sums": None})
-    of_today.types("job show")
-    of_today.types("job approve --yes")
+def test_a_loop_approves_each_version(owner, looks_again):
+    owner.change({"unapproved": "", "sums": None})
+    owner.types("job show")
+    owner.types("job approve --yes")
     for version in (2, 3):
-        of_today.change({"run": f"{version}{RUN[1:]}", "unapproved": "it would train"})
+        owner.change({"run": f"{version}{RUN[1:]}", "unapproved": "it would train"})
         if looks_again:
-            of_today.types("job show")
-        assert of_today.types("job approve --yes")[0] == 0
-    assert len(of_today.confirmed()) == 2
+            owner.types("job show")
+        assert owner.types("job approve --yes")[0] == 0
+    assert len(owner.confirmed()) == 2
 
 
 @pytest.mark.parametrize(("approved_run", "expected"), [(RUN, 0), ("", REFUSED)])
-def test_an_approval_elsewhere_ends_a_look_and_a_withdrawal_does_not(
-    of_today, approved_run, expected
-):
-    of_today.change({"approved_run": "0-earlier"})
-    of_today.types("job show")
-    of_today.change({"run": NEXT_RUN, "approved_run": approved_run})
-    assert of_today.types("job approve --yes")[0] == expected
+def test_an_approval_elsewhere_ends_a_look_and_a_withdrawal_does_not(owner, approved_run, expected):
+    owner.change({"approved_run": "0-earlier"})
+    owner.types("job show")
+    owner.change({"run": NEXT_RUN, "approved_run": approved_run})
+    assert owner.types("job approve --yes")[0] == expected
 
 
-def test_reading_the_code_is_a_look(of_today):
-    of_today.change({"code": CODE})
-    of_today.types("job code")
-    of_today.change({"run": NEXT_RUN})
-    assert of_today.types(f"job approve --code {CODE['hash']}")[0] == REFUSED
-    of_today.types("job code")
-    assert of_today.types(f"job approve --code {CODE['hash']}")[0] == 0
+def test_reading_the_code_is_a_look(owner):
+    owner.change({"code": CODE})
+    owner.types("job code")
+    owner.change({"run": NEXT_RUN})
+    assert owner.types(f"job approve --code {CODE['hash']}")[0] == REFUSED
+    owner.types("job code")
+    assert owner.types(f"job approve --code {CODE['hash']}")[0] == 0
 
 
 @pytest.mark.parametrize("action", ["begin", "repeat"])
@@ -301,8 +303,8 @@ def test_a_refused_deletion_still_withdraws(owner):
 
 
 @pytest.mark.parametrize("line", ["data agree --yes", "job withdraw --delete"])
-def test_a_daemon_gets_its_fingerprint_back_only_if_it_has_given_one(owner, line):
+def test_a_daemon_gets_its_fingerprint_back(owner, line):
     owner.types(line)
     owner.change({"fingerprint": "f1"})
     owner.types(line)
-    assert [params.get("shown") for params in owner.confirmed()] == [None, "f1"]
+    assert [params.get("shown") for params in owner.confirmed()] == ["f0", "f1"]

@@ -10,6 +10,7 @@ import sys
 from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
+from urllib.parse import urlencode
 
 import pytest
 
@@ -55,6 +56,7 @@ def answers(daemon, status, members, train_status, topology_answer):
             "version": 1, "digest": "d", "refused": "", "author": None, "run": RUN,
             "unapproved": "it would train on your data", "private_data": "folder:/scans",
             "job": json.loads(json.dumps(as_table(Job()))),
+            "job_id": "", "data_change": None, "changes": None, "changed_keys": [],
         },
         "job.submit": {"version": 2, "digest": "e", "run": "2-e"},
         "job.approve": {"run": RUN, "approved": True},
@@ -83,7 +85,9 @@ def answers(daemon, status, members, train_status, topology_answer):
         },
         "model.delete": {"deleted": [RUN], "size_bytes": 5200},
         "metrics.get": {"current": train_status, "history": []},
-        "events.list": {"events": [{"seq": 1, "at": 0.0, "kind": "link.up", "data": {}}]},
+        "events.list": {
+            "events": [{"seq": 1, "at": 0.0, "kind": "link.up", "data": {}}], "left_out": 0,
+        },
     }  # fmt: skip
     return daemon
 
@@ -125,10 +129,14 @@ COMMANDS = [
     ("privacy reset --new-data", "privacy.reset", {}, "begins at 0"),
     ("model evaluate", "model.evaluate", {}, "0.93"),
     (f"model evaluate {RUN}", "model.evaluate", {"run": RUN}, "0.93"),
-    ("model import /tmp/m", "model.import", {"path": os.path.abspath("/tmp/m")}, "0.93"),
     (f"model import {RUN}", "model.import", {"path": RUN}, "0.93"),
     ("model list", "model.list", {}, "7.1 kB in total"),
-    (f"model delete {RUN}", "model.delete", {"runs": [RUN]}, f"deleted {RUN}: 5.2 kB"),
+    (
+        f"model delete {RUN}",
+        "model.delete",
+        {"runs": [RUN], "old": False},
+        f"deleted {RUN}: 5.2 kB",
+    ),
     ("model delete --old", "model.delete", {"runs": [], "old": True}, f"deleted {RUN}: 5.2 kB"),
     ("metrics", "metrics.get", {"since": 0, "limit": 20}, "no rounds yet"),
     (f"metrics {RUN}", "metrics.get", {"since": 0, "limit": 20, "run": RUN}, "no rounds yet"),
@@ -166,7 +174,7 @@ def test_a_job_is_approved_after_its_owner_has_seen_it(ctl, answers, data_dir):
     assert "gossipctl job approve --yes" in err
     code, out, _ = ctl("--data-dir", data_dir, "job", "approve", "--yes")
     assert (code, out) == (0, "approved\n")
-    assert answers.calls[-1] == ("job.approve", {"run": RUN})
+    assert answers.calls[-1] == ("job.approve", {"run": RUN, "data_digest": ""})
 
 
 def test_privacy_says_in_words_what_leaks_and_what_is_left(ctl, answers, data_dir):
@@ -331,11 +339,23 @@ def test_a_job_is_submitted_as_unchanged_text(ctl, answers, data_dir, tmp_path):
     assert "2-e" in out
 
 
-@pytest.mark.parametrize("action", ["export", "import"])
-def test_a_models_path_is_made_absolute(ctl, answers, data_dir, environment, tmp_path, action):
+def test_a_model_file_is_uploaded_under_its_absolute_path(
+    ctl, answers, data_dir, environment, tmp_path
+):
     environment.chdir(tmp_path)
-    ctl("--data-dir", data_dir, "model", action, "m.safetensors")
-    assert answers.calls[0] == (f"model.{action}", {"path": str(tmp_path / "m.safetensors")})
+    (tmp_path / "m").write_text("weights")
+    code, out, _ = ctl("--data-dir", data_dir, "model", "import", "m")
+    assert (code, "0.93" in out) == (0, True)
+    assert answers.uploads == {f"/model?{urlencode({'name': tmp_path / 'm'})}": b"weights"}
+
+
+@pytest.mark.parametrize("action", ["export", "import"])
+def test_a_transfer_for_an_unknown_job_says_so(ctl, answers, data_dir, tmp_path, action):
+    if action == "import":
+        (tmp_path / "m").write_text("weights")
+    answers.errors["train.status"] = {"message": "there is no job ward", "data": {}}
+    code, _, err = ctl("--data-dir", data_dir, "--job", "ward", "model", action, tmp_path / "m")
+    assert (code, "there is no job ward" in err) == (1, True)
 
 
 def test_an_export_during_training_says_that_the_model_is_not_final(

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from cli.peer.script_job import submit_job
-from daemon.version import VERSION
 from learner.job.reading import job_from_file, job_from_table
 from learner.schema import as_table
 
@@ -20,12 +19,13 @@ class Daemon:
     def __init__(self, algorithm, chosen_keys):
         job = job_from_table({"model": {"name": "script"}, "algorithm": algorithm}, source="test")
         self.shown = {"job": json.loads(json.dumps(as_table(job))), "chosen_keys": chosen_keys}
+        self.shown["written_length"] = None
         self.submitted = []
 
     def call(self, method, job=None):
         if method == "job.submit":
             self.submitted.append(job.get("algorithm"))
-        return {"version": VERSION} if method == "node.info" else self.shown
+        return self.shown
 
 
 @pytest.mark.parametrize(

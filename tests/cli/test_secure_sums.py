@@ -51,6 +51,10 @@ def waiting(daemon, status):
             "private_data": "folder:/scans",
             "job": json.loads(json.dumps(as_table(JOB))),
             "sums": SUMS,
+            "job_id": "",
+            "data_change": None,
+            "changes": None,
+            "changed_keys": [],
         },
         "job.approve": {"run": RUN, "approved": True},
     }
@@ -70,7 +74,7 @@ def test_the_approval_shows_the_members_and_names_only_these(waiting, ctl, data_
     assert "These members will count: you, bob\\x1b[2J, cem, dora." in shown
     assert "neighbours" not in shown
     assert ctl("--data-dir", data_dir, "job", "approve", "--yes")[0] == 0
-    assert approvals(waiting) == [{"run": RUN, "members": ALL}]
+    assert approvals(waiting) == [{"run": RUN, "data_digest": "", "members": ALL}]
 
 
 def test_the_owner_can_choose_the_members(waiting, ctl, data_dir):
@@ -78,7 +82,7 @@ def test_the_owner_can_choose_the_members(waiting, ctl, data_dir):
     assert "'eve' is not one of" in ctl(*approve, "cem,eve")[2]
     assert "the job needs 3" in ctl(*approve, "cem,cem")[2]
     assert ctl(*approve, "cem, dddddddd")[0] == 0
-    assert approvals(waiting) == [{"run": RUN, "members": [ALL[0], *ALL[2:]]}]
+    assert approvals(waiting) == [{"run": RUN, "data_digest": "", "members": [ALL[0], *ALL[2:]]}]
 
 
 def test_members_with_one_name_must_be_chosen_by_id(waiting, ctl, data_dir):

@@ -56,4 +56,4 @@ def test_the_client_and_its_types_need_only_the_standard_library():
 @pytest.mark.cold
 def test_the_help_of_gossipctl_loads_no_types():
     modules = modules_after("import cli.gossipctl; cli.gossipctl.parser()")
-    assert {name for name in modules if name.startswith("gossipd.api.")} <= {"gossipd.api.releases"}
+    assert not [name for name in modules if name.startswith("gossipd.api.")]

@@ -41,7 +41,6 @@ def test_status_shows_peer_address_and_progress(status):
     assert shown["links"] == "1"
     assert shown["round"] == "7 of 100"
     assert shown["checkpoints"] == "1.2 GB on disk (gossipctl model list)"
-    assert shown["accuracy"] == "90.0 % before mixing, 93.4 % after"
     assert shown["memory"] == "60.5 MB"
     assert shown["job"] == "digits (version 2, d1)"
     assert "checkpoint" not in shown
@@ -79,10 +78,13 @@ def test_status_says_how_many_links_are_missing(status):
     assert lines_of(show_status(answer))["links"].strip() == "2 (2 missing)"
 
 
-def test_an_accuracy_can_be_known_only_after_mixing(status, train_status):
-    """A joiner that just started from the average has not trained yet."""
-    train = train_status | {"accuracy_before": None}
-    assert "– before mixing, 93.4 % after" in show_status(status | {"train": train})
+def test_the_effect_of_mixing_is_shown_once_both_accuracies_are_known(status, train_status):
+    train = train_status | {"last": {"round": 7, "text": "accuracy 93.4 %"}}
+    assert "accuracy 90.0 % before, 93.4 % after" in show_status(status | {"train": train})
+    joiner = train | {"accuracy_before": None}  # it has not trained yet
+    shown = show_status(status | {"train": joiner})
+    assert "round 7: accuracy 93.4 %" in shown
+    assert "its mixing" not in shown
 
 
 def test_a_failed_checkpoint_is_shown_in_capitals(status, train_status):

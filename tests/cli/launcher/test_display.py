@@ -109,9 +109,9 @@ class Replies:
         listed = [
             {"seq": seq, "kind": kind, "data": data} for seq, (kind, data) in enumerate(events, 1)
         ]
-        status = {"state": "training", "round": 2, "rounds": 9, "job": None}
+        status = {"state": "training", "round": 2, "rounds": 9, "job": None, "time": None}
         self._replies = {
-            "events.list": {"events": listed},
+            "events.list": {"events": listed, "left_out": 0},
             "overlay.members": [{"peer": "b", "name": "bob"}],
             "train.status": status | {"neighbour_states": {}, "waiting": {"now": []}},
         }

@@ -1,7 +1,6 @@
 import pytest
 
-from gossipd.client import ControlError
-from gossipd_study.commands.sites import keep, sites
+from gossipd_study.commands.sites import sites
 
 
 def test_the_table_of_sites_says_whose_figures_are_private():
@@ -40,18 +39,3 @@ def test_the_total_says_what_it_is_and_whom_it_covers(metric, gain, said):
     assert "too little time" not in text
     hurried = {"sites": [known[0] | {"main": main | {"gain": None}}]}
     assert "too little time" in " ".join(sites(hurried).split())
-
-
-def test_an_older_daemon_keeps_the_part_that_it_knows(monkeypatch):
-    kept = []
-
-    def call(target, method, params):
-        if "whole" in params:
-            raise ControlError(1, "no such parameter", {"kind": "invalid_params"})
-        kept.append(params["result"])
-        return {}
-
-    monkeypatch.setattr("gossipd_study.commands.sites.call", call)
-    result = {"figure": "loss", "records": 40, "round": 9}
-    keep(None, {**result, "all": {"at home": {"mean": 1}}, "models": {}})
-    assert kept == [{**result, "at_home": {"mean": 1}}]

@@ -317,17 +317,17 @@ def test_the_page_needs_nothing_else_and_names_stay_text(answers, ctl, data_dir,
     assert {given.get("run") for method, given in answers.calls if method in of_run} == {RUN}
 
 
-def test_an_older_daemon_or_run_has_a_report_of_what_is_known(answers, report):
-    missing = {"code": -32601, "message": "no method", "data": {"kind": "method_not_found"}}
+def test_an_older_run_has_a_report_of_what_is_known(answers, report):
     refused = {"code": -32001, "message": "off: no learner", "data": {"kind": "not_training"}}
-    answers.errors = {"job.record": missing, "model.sites": missing, "model.evaluate": refused}
+    answers.errors = {"model.evaluate": refused}
+    answers.results |= {"job.record": {"comparison": None, "sent": []}, "model.sites": {}}
     answers.results["metrics.get"]["history"] = []
     found = sections(report())
     assert "The sites of a network trained the model mlp" in found["Methods"]
     assert "was trained with an earlier version of gossipd" in found[FIRST]
     assert "not evaluated for this report: off: no learner" in found["The joint model"]
     assert found.keys() == {
-        FIRST, "The joint model", "Limits", "Methods", "Privacy",
+        FIRST, "The joint model", "Limits", "Methods", "Privacy", "What left this machine",
         "Settings that differ from the defaults", "The whole job",
     }  # fmt: skip
 
