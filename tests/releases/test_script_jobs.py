@@ -4,8 +4,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.releases.networks import Network, outcome_of
+from tests.releases.networks import Network, algorithm_at, outcome_of
 from tests.releases.programs import LAST, RELEASES, TODAY
+from tests.releases.test_studies import LIMIT_S
 
 BEFORE = next(release.commit for release in RELEASES if release.version == "0.4.0")
 TOO_OLD = RELEASES[-2].commit
