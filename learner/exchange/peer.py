@@ -26,7 +26,7 @@ from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
 from learner.exchange.codecs import is_finite
 from learner.exchange.copies.neighbour_copies import NeighbourCopies
-from learner.exchange.copies.top_k_copies import Copies
+from learner.exchange.copies.top_k_copies import TopKCopies
 from learner.exchange.gossip.plain import PlainGossip
 from learner.exchange.interface import (
     NO_PAYLOAD,
@@ -73,8 +73,8 @@ class GossipExchange:
         self._size = algorithm.message_values
         self._round = round_of(algorithm)  # takes the steps, and applies the mean to the model
         # The four ways: `gossip` is the job's, and also encodes a plan's whole messages.
-        self.gossip: PlainGossip | Copies = (
-            Copies(algorithm)
+        self.gossip: PlainGossip | TopKCopies = (
+            TopKCopies(algorithm)
             if algorithm.settings.gossip.sends_changes
             else PlainGossip(algorithm, part=part, pool=pool or Pool(), attacker=attacker)
         )

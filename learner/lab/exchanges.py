@@ -15,7 +15,7 @@ from functools import cached_property
 from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm
 from learner.algorithms.scaffold import damping_of
-from learner.exchange.copies.top_k_copies import Copies
+from learner.exchange.copies.top_k_copies import TopKCopies
 from learner.exchange.interface import NO_PAYLOAD, Completed
 from learner.exchange.peer import GossipExchange
 from learner.job import damping
@@ -101,7 +101,9 @@ class _Peer:
         receiver that has missed changes needs no repair."""
         gossip = self.exchange.gossip
         return (
-            gossip.own()[1].numpy().data.cast("B") if isinstance(gossip, Copies) else self.message
+            gossip.own()[1].numpy().data.cast("B")
+            if isinstance(gossip, TopKCopies)
+            else self.message
         )
 
 

@@ -31,7 +31,8 @@ from learner.algorithms.base import Algorithm
 from learner.algorithms.finishing import finish
 from learner.algorithms.scaffold import Scaffold, damping_of, use_damping
 from learner.data.dataset import Dataset
-from learner.exchange.copies.top_k import NO_PLACES, Copy, TopK
+from learner.exchange.copies.store import Copy
+from learner.exchange.copies.top_k import NO_PLACES, TopK
 from learner.exchange.wire_format import WireFormat
 from learner.job import damping
 from learner.job.merging import EQUAL, MAX_PASSES, merging_job, robust_exchanges
@@ -100,7 +101,7 @@ class Lockstep:
         self._weights.set_present(self._faults.present)
         self._slow_lines = SlowLines(conditions.slow, conditions.slow_rounds)
         self._top_k: TopK | None = None  # the compression, once changes have been sent
-        self._copies: dict[int, Copy] = {}  # each peer's public copy, if it sends changes
+        self._copies: dict[int, Copy[Tensor]] = {}  # each peer's public copy, with top-k
         if job.gossip.wire == "sparse":  # this compression starts its copies from the initial model
             initial = torch.cat([batch.as_message() for batch in self.peer_batches])
             self._copies = {peer: Copy(row, NO_PLACES) for peer, row in enumerate(initial)}
@@ -451,7 +452,7 @@ class Lockstep:
             mixed[peer] = self._top_k.mix(mixture.vector, self._copies[peer], pairs)
         return mixed
 
-    def _copy_of(self, sender: int, message: Tensor) -> Copy:
+    def _copy_of(self, sender: int, message: Tensor) -> Copy[Tensor]:
         """Return a sender's public copy. A liar's copy is its `message`, and it claims that it has
         just sent all values, so that they get the full step.
         """

@@ -31,7 +31,7 @@ from learner.attacks.live_attacker import Attacker, training_data
 from learner.data.dataset import Dataset
 from learner.data.held_out.records import Records
 from learner.errors import LearnerError
-from learner.exchange.copies.top_k_copies import Copies
+from learner.exchange.copies.top_k_copies import TopKCopies
 from learner.exchange.gossip.influence import Influence
 from learner.exchange.gossip.merging import Merging
 from learner.exchange.interface import NO_PAYLOAD, Answer, Exchange
@@ -174,10 +174,10 @@ class Session:
         return self._exchange if isinstance(self._exchange, GossipExchange) else None
 
     @property
-    def _copies(self) -> Copies | None:
+    def _copies(self) -> TopKCopies | None:
         """The public copies, in a job with top-k compression."""
         way = self._gossip and self._gossip.gossip
-        return way if isinstance(way, Copies) else None
+        return way if isinstance(way, TopKCopies) else None
 
     def serving(self, command: messages.Message) -> AbstractContextManager[None]:
         """Return the context in which a command must run. Raises LearnerError.

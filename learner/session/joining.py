@@ -1,4 +1,4 @@
-"""Copies models between peers outside a round, so that a new peer can join a run.
+"""TopKCopies models between peers outside a round, so that a new peer can join a run.
 
 Each donor takes a snapshot of its model, and the joining peer starts from their average. A large
 model is copied in fragments, which are numbered from 1; fragment 0 means the whole model.
@@ -16,7 +16,7 @@ from torch import Tensor
 from learner.aggregation.mean import finite_rows
 from learner.aggregation.rules import average_of
 from learner.errors import LearnerError
-from learner.exchange.copies.top_k_copies import Copies
+from learner.exchange.copies.top_k_copies import TopKCopies
 from learner.exchange.wire_format import inbox_view, split
 from learner.job.settings import Robust
 from learner.model import fragments
@@ -32,7 +32,7 @@ logger = logging.getLogger("learner")
 class Joining:
     """Answers the daemon's commands Snapshot, at a donor, and Bootstrap, at a joining peer."""
 
-    def __init__(self, model: LocalModel, copies: Copies | None, folder: Path) -> None:
+    def __init__(self, model: LocalModel, copies: TopKCopies | None, folder: Path) -> None:
         """`copies` has the public copy, if the job keeps one. `folder` is for the disk copy."""
         self._model = model
         self._copies = copies

@@ -1,9 +1,7 @@
-"""Top-k compression: sends only a model's largest changes (`gossip.wire` topk and sparse).
+"""The codec of top-k compression: a message's largest changes (`gossip.wire` topk and sparse).
 
 Theory of operation. In a round, a peer sends the k values of its message that differ most from its
-public copy. It and its neighbours add these differences to the copy. What was not sent is still
-missing there, so it is sent later (CHOCO-SGD: Koloskova, Stich & Jaggi, ICML 2019; for deep
-learning: Koloskova, Lin, Stich & Jaggi, ICLR 2020).
+public copy (`store`). A copy's places are their indices, int64 [k] in order.
 
 Then each peer moves towards the weighted mean of the copies. CHOCO-SGD uses one small step size γ
 for all values, because most values of the copies are old: a value that is sent in every hundredth
@@ -12,19 +10,20 @@ values that a round sends, and too large a γ diverges. So here, two neighbours 
 a round in which one of them has sent it, and otherwise with the step size OLD_STEP · fraction. They
 move by opposite amounts, which keeps the mean of all models.
 
-Encoded changes have first the values that are always sent exactly (float32), and then the top k as
-in the module `changes`. An encoded whole copy has all values (float32), and then the last changes.
+Encoded data are vectors of 32-bit *words*. Changes have first the values that are always sent
+exactly (float32), and then the top k as in the module `changes`. A whole copy has all values
+(float32), and then the last changes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 import torch
 from torch import Tensor
 
 from learner.exchange.copies.changes import Encoding, Pairs, Signs
+from learner.exchange.copies.store import Copy
 
 # The sum of the small steps over the 1 / fraction rounds in which a value is typically not sent.
 # Without them, neighbours would keep a difference in values that no longer change. Measured on the
@@ -32,27 +31,29 @@ from learner.exchange.copies.changes import Encoding, Pairs, Signs
 # a larger step is more accurate, but from 3 on models no longer agree in long runs.
 OLD_STEP = {"topk": 0.3, "sparse": 1.5}
 
-
 NO_PLACES = torch.empty(0, dtype=torch.int64)
-
-
-@dataclass(slots=True, eq=False)
-class Copy:
-    """A public copy, float32 [m], and the places of its last changes, int64 [k] in order."""
-
-    values: Tensor
-    places: Tensor
+INITIAL = "0"  # the name of a copy before round 1
 
 
 class TopK:
     """Finds the changes of copies of one size, adds them, and mixes the copies."""
 
-    def __init__(self, values: int, *, exact: int, fraction: float, wire: str = "topk") -> None:
+    def __init__(
+        self,
+        values: int,
+        *,
+        exact: int,
+        fraction: float,
+        wire: str = "topk",
+        start: Tensor | None = None,
+    ) -> None:
         """`values` is the message's length m. Its last `exact` values are sent uncompressed in
         every round. These are buffers such as BatchNorm statistics, where a small error could make
         a variance negative. `fraction` refers to the other values. `wire` is "topk" or "sparse".
+        `start` is the initial model, float32 [m], if the copies begin as that.
         """
         self._values = values
+        self._start = start
         self.compared = values - exact  # the first values, among which the top k are chosen
         # k, the number of changes in a round.
         self._count = min(self.compared, max(1, round(fraction * self.compared)))
@@ -72,7 +73,13 @@ class TopK:
         """The size of an encoded whole copy."""
         return 4 * self._values + self.changes_bytes
 
-    def send(self, message: Tensor, copy: Copy | None) -> tuple[Tensor, Copy]:
+    def first_copy(self, name: str) -> Copy[Tensor] | None:
+        """See `store.Codec`."""
+        if self._start is None or name != INITIAL:
+            return None
+        return Copy(self._start.clone(), NO_PLACES, name)
+
+    def send(self, message: Tensor, copy: Copy[Tensor] | None) -> tuple[Tensor, Copy[Tensor]]:
         """Return the changes to send for `message`, float32 [m], as int32 [words], and this peer's
         public copy after them. Without a `copy`, the message becomes the first one."""
         if copy is None:
@@ -81,7 +88,7 @@ class TopK:
         self.add(changes, copy)
         return changes, copy
 
-    def add(self, changes: Tensor, copy: Copy) -> bool:
+    def add(self, changes: Tensor, copy: Copy[Tensor]) -> bool:
         """Add `changes`, int32 [words], to `copy`, in place. Returns False, with the copy as it
         was, for changes that no honest peer sends: places out of order or range, or values that are
         not finite."""
@@ -96,11 +103,11 @@ class TopK:
         copy.places = places
         return True
 
-    def encode(self, copy: Copy, changes: Tensor) -> Tensor:
+    def encode(self, copy: Copy[Tensor], changes: Tensor) -> Tensor:
         """Encode a whole copy as int32 [words], for a neighbour that lacks it."""
         return torch.cat([copy.values.view(torch.int32), changes])
 
-    def decode(self, whole: Tensor) -> Copy | None:
+    def decode(self, whole: Tensor) -> Copy[Tensor] | None:
         """The inverse of `encode`. Return None for an invalid copy."""
         values = whole[: self._values]
         changes = whole[self._values :]
@@ -111,7 +118,9 @@ class TopK:
         copy.values = values.clone().view(torch.float32)
         return copy if is_valid else None
 
-    def mix(self, mean: Tensor, own: Copy, neighbours: Iterable[tuple[float, Copy]]) -> Tensor:
+    def mix(
+        self, mean: Tensor, own: Copy[Tensor], neighbours: Iterable[tuple[float, Copy[Tensor]]]
+    ) -> Tensor:
         """Return this peer's copy `own`, moved towards `mean`, the weighted mean of all copies.
         Both are float32 [m]. `neighbours` has each neighbour's mixing weight and copy.
         """

@@ -18,7 +18,7 @@ from torch import Tensor
 from learner.algorithms.base import Algorithm, is_built_in
 from learner.algorithms.joint import JointMean, digest_of, joint_round_of
 from learner.algorithms.scaffold_state import SharedState
-from learner.exchange.planned_messages import MessageCode
+from learner.exchange.planned_messages import MessageFields
 from learner.kernels.blocks import Floats
 from learner.model.fragments import take_to_cpu
 
@@ -43,8 +43,8 @@ class JointModel:
         self.on_model_replaced()
 
     @cached_property
-    def code(self) -> MessageCode:
-        return MessageCode(self.arithmetic)
+    def fields(self) -> MessageFields:
+        return MessageFields(self.arithmetic)
 
     def on_model_replaced(self) -> None:
         """Begin again with a new model. This leaves the memory alone: the caller has cleared it,

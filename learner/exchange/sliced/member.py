@@ -156,8 +156,8 @@ class SlicedExchange:
         """Return this peer's change of each slice."""
         turn = self._turn
         assert turn is not None, "only a turn with steps has a change"
-        code = self._joint.code
-        weights = code.weights_in(turn.message)
+        fields = self._joint.fields
+        weights = fields.weights_in(turn.message)
         bounds = turn.bounds = self._bounds_of(weights)
         reference = self._round.reference()
         remainder = self._joint.remainder()
@@ -167,13 +167,13 @@ class SlicedExchange:
                 return ZEROS[: block.size]
             return kernels.change_of(weights(block), remainder[block.part], *reference.terms(block))
 
-        exact = code.exact_of(turn.message)
+        exact = fields.exact_of(turn.message)
         bits = command.bits
         tracker = None
         summary = Summary(is_from_split=self._bounds_apart is not None)
         if isinstance(self._round, JointScaffoldRound):
-            has_tracker = code.exact_field(exact, HAS_GRADIENT).item()
-            log_norm = code.exact_field(exact, LOG_NORM).item()
+            has_tracker = fields.exact_field(exact, HAS_GRADIENT).item()
+            log_norm = fields.exact_field(exact, LOG_NORM).item()
             summary = Summary(has_tracker, log_norm, is_from_split=summary.is_from_split)
             if has_tracker and not command.is_last:
                 tracker = tracker_code.compress(
@@ -239,7 +239,7 @@ class SlicedExchange:
 
         turn = self._turn
         if turn is not None and turn.bounds is None:
-            turn.bounds = self._bounds_of(self._joint.code.weights_in(turn.message))
+            turn.bounds = self._bounds_of(self._joint.fields.weights_in(turn.message))
         # After a restart, an entry may count a change of which this learner knows nothing.
         has_sent = turn is not None and turn.sent is not None
         counted = results.keys() & layout.counted if has_sent else set()

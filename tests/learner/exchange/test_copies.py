@@ -7,6 +7,7 @@ import pytest
 import torch
 from torch import nn
 
+from learner.exchange.copies.top_k_copies import OWN
 from learner.job.forms import MixingRow, TopKChanges
 from learner.job.settings import Gossip, Model, Optimizer
 from learner.protocol import messages
@@ -20,6 +21,10 @@ def mix_of(round, received, weight, kept):
         1 - weight * len(received), dict.fromkeys(received, weight), TopKChanges(), forms
     )
     return messages.Mix.of_row(round, row, received, me="", copies=tuple(kept))[0]
+
+
+def copies_at(learner):
+    return learner._session._copies._store.copies
 
 
 class Peers:
@@ -130,7 +135,7 @@ def test_a_sparse_job_begins_without_whole_copies(ready, small_job):
     assert reply.rejected == ()
     copies = [learner._session._copies for learner in (one, other)]
     assert copies[0].start_digest == copies[1].start_digest
-    assert torch.equal(copies[0]._theirs["b"][1].values, copies[1]._own.values)
+    assert torch.equal(copies_at(one)["b"].values, copies_at(other)[OWN].values)
 
 
 def test_a_round_that_is_repeated_does_not_add_changes_twice(three):
@@ -139,10 +144,10 @@ def test_a_round_that_is_repeated_does_not_add_changes_twice(three):
     _, changes = three.ask("b", messages.RunLocal(2))
     command = mix_of(2, {"b": changes}, 0.5, "b")
     three.ask("a", command, changes)
-    once = three.learners["a"]._session._copies._theirs["b"][1].values.clone()
+    once = copies_at(three.learners["a"])["b"].values.clone()
     three.ask("a", messages.RunLocal(2))
     three.ask("a", command, changes)
-    assert torch.equal(three.learners["a"]._session._copies._theirs["b"][1].values, once)
+    assert torch.equal(copies_at(three.learners["a"])["b"].values, once)
 
 
 @pytest.mark.parametrize("what", ["nan", "places", "no copy"])
@@ -157,14 +162,14 @@ def test_invalid_changes_are_left_out_and_the_copy_is_deleted(three, what):
     reply, _ = three.ask("a", command, changes)
     assert reply.rejected == (sender,)
     assert torch.allclose(three.model("a"), before, atol=1e-6)
-    assert sender not in three.learners["a"]._session._copies._theirs
+    assert sender not in copies_at(three.learners["a"])
 
 
 def test_copies_of_lost_neighbours_are_deleted(three):
     three.play()
     three.ask("a", messages.RunLocal(2))
     three.ask("a", mix_of(2, {}, 0.0, "c"))
-    assert list(three.learners["a"]._session._copies._theirs) == ["c"]
+    assert list(copies_at(three.learners["a"])) == [OWN, "c"]
 
 
 def test_before_the_first_message_there_is_no_copy(three):

@@ -4,7 +4,8 @@ import pytest
 import torch
 
 from learner.exchange.copies.changes import BLOCK
-from learner.exchange.copies.top_k import OLD_STEP, Copy, TopK
+from learner.exchange.copies.store import Copy
+from learner.exchange.copies.top_k import OLD_STEP, TopK
 
 VALUES, EXACT, SENT = 3 * BLOCK + 100, 10, 1000
 
