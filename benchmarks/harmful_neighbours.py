@@ -31,7 +31,7 @@ from torch import Tensor
 
 from cli.tables import percent, table
 from gossipd.tasks.classification import Classification
-from learner.exchange.gossip.influence import Losses, Verdicts
+from learner.exchange.influence import Losses, Verdicts
 from learner.protocol.messages import HARMS
 
 TASK = Classification()

@@ -1,7 +1,7 @@
 """One peer's part in each round of gossip: encode its message, and mix it with the others'.
 
-There are four ways to do that: `plain`, `copies` (top-k), `neighbour_copies` and `sliced`. The job
-chooses one of the first two. In a planned round, the form of this peer's message
+There are four ways to do that: `PlainGossip`, `TopKCopies`, `NeighbourCopies` and `SlicedExchange`.
+The job chooses one of the first two. In a planned round, the form of this peer's message
 (`learner.job.forms`) may select the third, and the commands of `learner.protocol.slices` the last.
 
 A round calls `begin_round`, `snapshot` (the local steps), `hand_over` and `apply`. In a sync job,
@@ -36,8 +36,8 @@ from learner.exchange.interface import (
     Completed,
     WeightedMessage,
 )
+from learner.exchange.joint_model import JointModel
 from learner.exchange.mixing import Sent, offered
-from learner.exchange.sliced.joint_model import JointModel
 from learner.exchange.sliced.member import SlicedExchange
 from learner.exchange.wire_format import split
 from learner.job.forms import CopyForm, Form, MinusOwnEarlier, Whole

@@ -2,7 +2,7 @@
 
 Rules kept here:
 - an evaluation can *judge* one partner: it measures the effect of that partner's model on this
-  peer's held-out records (`learner.exchange.gossip.influence`). The partners are judged in order.
+  peer's held-out records (`learner.exchange.influence`). The partners are judged in order.
   Judging takes only a small fraction of the time, even if the job wants an evaluation after every
   round;
 - what is found about partners is for this peer's owner, and is never sent.

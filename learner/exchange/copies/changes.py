@@ -1,7 +1,7 @@
 """Encodes the largest changes of a model compactly, for top-k compression (`top_k`).
 
-A change is a place and the difference there. Places are sorted. The setting `gossip.wire` selects
-one of two encodings:
+A change is a *place*, which is an index into the message, and the difference there.
+Places are sorted. The setting `gossip.wire` selects one of two encodings:
 - `topk` (class `Pairs`) takes 32 bits for a change;
 - `sparse` (class `Signs`) takes about 6 bits if a tenth of the values is sent, and 10 bits with a
   hundredth.

@@ -28,9 +28,9 @@ from learner.exchange.copies.planned_codec import Message, PlannedCodec, StripeC
 from learner.exchange.copies.store import Copy, Store
 from learner.exchange.copies.stripes import Stripe
 from learner.exchange.interface import Arrival, Average
+from learner.exchange.joint_model import JointModel
 from learner.exchange.level_code import Decoded, Read
 from learner.exchange.planned_messages import MessageFields, weighted_sum
-from learner.exchange.sliced.joint_model import JointModel
 from learner.job.fields import HAS_GRADIENT, Field
 from learner.job.forms import ChangesOfCopy, MixingRow
 from learner.kernels.blocks import Block, Floats

@@ -25,9 +25,9 @@ from learner.exchange.codecs import is_finite
 from learner.exchange.copies.store import Copy
 from learner.exchange.copies.stripes import HEADER, Stripe, StripeCode
 from learner.exchange.interface import Arrival
+from learner.exchange.joint_model import JointModel
 from learner.exchange.level_code import Coded, Decoded, LevelCode, Read
 from learner.exchange.planned_messages import TRACKER_SHARE, by_block, finite_floats
-from learner.exchange.sliced.joint_model import JointModel
 from learner.exchange.wire_format import WireFormat
 from learner.job.fields import HAS_GRADIENT, LOG_NORM
 from learner.job.forms import ChangesOfCopy

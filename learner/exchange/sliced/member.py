@@ -27,10 +27,10 @@ from learner.aggregation.pieces import Vector
 from learner.algorithms.joint import JointScaffoldRound
 from learner.errors import LearnerError
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed, WeightedMessage
+from learner.exchange.joint_model import JointModel
 from learner.exchange.level_code import Decoded, LevelCode, Read
 from learner.exchange.planned_messages import TRACKER_SHARE
 from learner.exchange.sliced import joint_state, tracker_code
-from learner.exchange.sliced.joint_model import JointModel
 from learner.exchange.sliced.reducer import Reducer, weights_in
 from learner.exchange.sliced.slice_code import HELD, HIGH, LOW, SliceMessage, Slicing, Summary
 from learner.exchange.sliced.tracker_code import Tracker

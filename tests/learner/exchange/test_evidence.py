@@ -8,8 +8,8 @@ from scipy import stats
 
 from benchmarks.harmful_neighbours import trial
 from gossipd.tasks.classification import Classification
-from learner.exchange.gossip.evidence import ERROR_RATE, Mean, student, tail_of_test
-from learner.exchange.gossip.influence import Losses, Verdicts
+from learner.exchange.evidence import ERROR_RATE, Mean, student, tail_of_test
+from learner.exchange.influence import Losses, Verdicts
 from learner.protocol.messages import HARMS, UNSURE
 
 

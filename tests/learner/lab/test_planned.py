@@ -6,10 +6,10 @@ import pytest
 import torch
 
 from learner.errors import LearnerError
+from learner.exchange.joint_model import JointModel
 from learner.exchange.peer import GossipExchange
 from learner.exchange.sliced import member as sliced
 from learner.exchange.sliced import reducer
-from learner.exchange.sliced.joint_model import JointModel
 from learner.job.forms import ChangesOfCopy, MixingRow
 from learner.job.plans import Turn
 from learner.kernels import blocks

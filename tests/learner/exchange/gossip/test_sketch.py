@@ -1,4 +1,4 @@
-"""Peers of all releases compare their models by the same sketch."""
+"""All peers compare their models by the same sketch."""
 
 import pytest
 import torch

@@ -34,7 +34,7 @@ from learner.algorithms.round import edit_pieces
 from learner.data.dataset import Dataset
 from learner.data.disk.readers import select
 from learner.data.read_ahead import portion_size
-from learner.exchange.gossip.evidence import Mean, tail_of_test
+from learner.exchange.evidence import Mean, tail_of_test
 from learner.exchange.interface import WeightedMessage
 from learner.job.settings import Job
 from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Judged
