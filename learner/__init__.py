@@ -25,19 +25,3 @@ Terms that several folders use:
 - *mark*: a digest of frozen weights, which peers must have in common but do not exchange.
 - *pin*: the sizes and hashes by which a job identifies the files of its base.
 """
-
-import importlib
-from types import ModuleType
-
-# Programs import these modules by their old names: `from learner import models`.
-_OLD_NAMES = {
-    "alone": "learner.lab.alone",
-    "models": "learner.model.networks",
-    "vision": "learner.imports",
-}
-
-
-def __getattr__(name: str) -> ModuleType:
-    if name not in _OLD_NAMES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return importlib.import_module(_OLD_NAMES[name])

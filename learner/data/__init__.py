@@ -13,13 +13,3 @@ Terms, also of these folders:
 The versions of the preparation are AS_STORED (1), AS_SEEN (2), BY_RECORD (3), WHOLE (4) and later
 ones. A job that names none has UNNAMED, which is 2 (`gossipd.inputs.preparation`).
 """
-
-from typing import Any
-
-
-def __getattr__(name: str) -> Any:
-    if name in ("Dataset", "load", "samples"):  # programs import them from here
-        from learner.data import dataset
-
-        return getattr(dataset, name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

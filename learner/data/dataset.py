@@ -170,13 +170,12 @@ def load_job(
     run: Path | None = None,
     *,
     bases_dir: str = "",
-    shelf: str = "",
 ) -> Dataset:
     """Like `load`, but the job's base, if any, makes the inputs. `bases_dir` is the folder of
-    bases, '' for the current user's; `shelf` was its name in 0.2.0. Raises LearnerError.
+    bases, '' for the current user's. Raises LearnerError.
     """
     past = _past(run, source_override)
-    setting = Setting(bases_dir or shelf)
+    setting = Setting(bases_dir)
     return load_job_for_run(settings, source_override, data_dir, own, past, setting)[0]
 
 

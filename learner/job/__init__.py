@@ -10,17 +10,3 @@ A *code reference* such as `package.module:name` points to a user's own code, wh
 code *from outside*. An algorithm's *traits* are its properties (`algorithms`). A key is *open* if
 the file of a script's job leaves it out, for gossipd or the script to choose.
 """
-
-from typing import Any
-
-_SETTINGS = (
-    "Algorithm", "Data", "Gossip", "Job", "Model", "Optimizer", "Partition", "Robust", "Training",
-)  # fmt: skip
-
-
-def __getattr__(name: str) -> Any:
-    if name in _SETTINGS:  # programs import them from here
-        from learner.job import settings
-
-        return getattr(settings, name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

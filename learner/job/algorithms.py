@@ -71,10 +71,6 @@ UNKNOWN_REVISION = "unknown"  # of the runs that releases before 0.8.0 have stor
 GAINED = dict.fromkeys(
     ("consensus", "dgd", "dgd-classic", "gossip-learning", "gossip-nesterov"), ("over_rounds",)
 )
-# Kept for other programs that import these names. gossipd itself asks `learner.job.fields`.
-SEND_TRAINED = ("dpsgd", "qg-dsgdm", "scaffold")
-BY_FRAGMENTS = ("dpsgd", "qg-dsgdm")
-RUN_AHEAD = ("dpsgd", "qg-dsgdm")
 
 # This algorithm's steps are SGD with Nesterov momentum, so a script's own optimizer can take them.
 QUASI_GLOBAL = "qg-dsgdm"

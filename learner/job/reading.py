@@ -88,14 +88,12 @@ def job_from_table(
     source: str,
     is_posted: bool = False,
     bases_dir: Path | None = None,
-    shelf: Path | None = None,
 ) -> Job:
     """Build a checked job from a plain table. Raises SchemaError with every problem.
 
     A posted job (`is_posted`) must have its base pinned already. Its `training.best_by` and
     `data.event` are not checked, because earlier releases allowed more. The base of any other job
-    is pinned here, which may download it into `bases_dir` (`base_for`). `shelf` is the name that
-    `bases_dir` had in 0.2.0.
+    is pinned here, which may download it into `bases_dir` (`base_for`).
     """
     job = _parsed(table, source, is_posted)
     base_name = job.model.base
@@ -103,7 +101,7 @@ def job_from_table(
     # A base from a local folder must be copied into `bases_dir`, even if it is pinned already.
     if not base_name or (pinned and not is_folder(base_name)):
         return job
-    base = base_for(base_name, pinned, source, bases_dir or shelf)
+    base = base_for(base_name, pinned, source, bases_dir)
     model = {**table["model"], "base": base.name, "pinned": base.as_table()}
     return _parsed({**table, "model": model}, source, is_posted)
 
@@ -204,13 +202,9 @@ def _is_complete(algorithm: dict[str, Any]) -> bool:
     return all(setting.key in algorithm for setting in declared(Algorithm) if not setting.since)
 
 
-def job_from_toml(
-    text: str, *, source: str, bases_dir: Path | None = None, shelf: Path | None = None
-) -> Job:
+def job_from_toml(text: str, *, source: str, bases_dir: Path | None = None) -> Job:
     """A checked job from TOML text. Raises SchemaError, also for broken TOML."""
-    return job_from_table(
-        parse_toml(text, source=source), source=source, bases_dir=bases_dir or shelf
-    )
+    return job_from_table(parse_toml(text, source=source), source=source, bases_dir=bases_dir)
 
 
 def job_from_file(path: Path, *, bases_dir: Path | None = None) -> Job:

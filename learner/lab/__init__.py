@@ -29,8 +29,6 @@ from learner.lab.script_run import run_script
 from learner.lab.scripts.script import Script
 from learner.lab.weights import Weights
 
-look = measure  # the first name of `measure`, for programs that import it
-
 __all__ = [
     "Conditions",
     "Experiment",
@@ -44,7 +42,6 @@ __all__ = [
     "Weights",
     "build",
     "load",
-    "look",
     "measure",
     "outcomes",
     "run",

@@ -142,13 +142,6 @@ class Lockstep:
         honest = set(self._inboxes.honest)
         return [peer for peer in self.present if peer in honest]
 
-    judged = measured  # the former name, for programs that use it
-
-    @property
-    def groups(self) -> list[Algorithm]:
-        """The former name of `peer_batches`, for programs that use it."""
-        return self.peer_batches
-
     @property
     def x(self) -> Tensor:
         """All models, float32 [n, d] on the CPU."""

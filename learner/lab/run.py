@@ -468,9 +468,6 @@ def peer_samples(job: Job, dataset: Dataset) -> list[Tensor]:
     return [part.long() for part in partition.parts_of(dataset, job.partition, job.seed)]
 
 
-shares = peer_samples  # the former name, for programs that import it
-
-
 def measure(peers: Peers) -> Figures:
     """Evaluate the current models of the present, honest peers."""
     evaluations = peers.evaluate()

@@ -182,7 +182,6 @@ class Weights:
         names: Sequence[str] = (),
         seed: str = "",
         extra_neighbours: int = 0,
-        beside: int = 0,  # the former name of `extra_neighbours`, for programs that use it
     ) -> None:
         """Build the job's graph on `count` peers.
 
@@ -195,7 +194,7 @@ class Weights:
         Raises ValueError for an unknown topology, and LearnerError (job) if the job's edges name
         another number of peers.
         """
-        self._extra_neighbours = extra_neighbours or beside
+        self._extra_neighbours = extra_neighbours
         listed_edges = job.gossip.edges
         default_names = (
             peer_names(listed_edges, count)
@@ -255,8 +254,6 @@ class Weights:
             self._present.update(chosen)
             self._topology.invalidate()
             self._cached_rounds.clear()
-
-    keep = set_present  # the former name, for programs that use it
 
     def at(self, round: int) -> Round:
         if self._topology.problem:

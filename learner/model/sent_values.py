@@ -112,8 +112,6 @@ class SentValues:
         """
         return _joined([span for field, span in self.spans() if field.kind is not Kind.STATE])
 
-    momentary = not_additive  # its name up to 0.5.0, for derived algorithms
-
     @property
     def int8_count(self) -> int:
         """How many values are always sent as int8: scaffold's mean gradient, at the end."""

@@ -33,12 +33,12 @@ def upgrade(monkeypatch, tmp_path):
 
 async def test_a_call_that_needs_a_further_module_asks_for_a_restart(upgrade, monkeypatch):
     async def load():
-        monkeypatch.delitem(sys.modules, "cli.render", raising=False)
-        return importlib.import_module("cli.render").__name__
+        monkeypatch.delitem(sys.modules, "cli.subjects", raising=False)
+        return importlib.import_module("cli.subjects").__name__
 
     methods = {"load": Method("load", "", load, read_only=True)}
     request = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "load"})
-    assert json.loads(await answer(request, methods))["result"] == "cli.render"
+    assert json.loads(await answer(request, methods))["result"] == "cli.subjects"
     upgrade()
     assert "restart the daemon" in json.loads(await answer(request, methods))["error"]["message"]
 

@@ -1,4 +1,4 @@
-"""The Flower app of a release's examples trains with today's program."""
+"""The Flower app of the last release's examples trains with today's program."""
 
 import json
 import subprocess
@@ -6,16 +6,14 @@ import subprocess
 import pytest
 
 from gossipd.launch import module_command
-from tests.releases.programs import RELEASES, TODAY, source_of
+from tests.releases.programs import LAST, TODAY, source_of
 from tests.releases.test_studies import prefix_of
 
 pytestmark = pytest.mark.gate
 
-WITH_FOLDERS = [release.commit for release in RELEASES if release.protocol >= 22]
-
 
 @pytest.mark.filterwarnings("ignore")
-@pytest.mark.parametrize("commit", WITH_FOLDERS)
+@pytest.mark.parametrize("commit", [LAST.commit])
 def test_the_app_of_a_release_learns_and_saves_its_model(tmp_path, commit):
     pytest.importorskip("flwr")
     command = [*prefix_of(TODAY), "FLWR_TELEMETRY_ENABLED=0", *module_command("cli.gossipd")]

@@ -1,16 +1,17 @@
-"""Code that was written as the docs of a release advise computes the same today."""
+"""Jobs with own code compute as in each release, and the names of the last manual remain."""
 
 import json
+import re
 
 import pytest
 
 from tests.releases import own_code_corpus
-from tests.releases.programs import COMMITS, TODAY, is_refused, observe, unexplained
+from tests.releases.programs import COMMITS, LAST, TODAY, is_refused, observe, unexplained
 from tests.releases.recordings import recording_of, without
 
 pytestmark = pytest.mark.gate
 
-# Since 10f101a the docs send authors of algorithms, rules and graphs to these modules.
+# The docs send authors of algorithms, rules and graphs to these modules.
 FOR_AUTHORS = [
     "self",
     "learner.job.algorithms.*",
@@ -20,6 +21,8 @@ FOR_AUTHORS = [
         for module in ("base", "averaging", "momentum", "outer", "push_sum", "tracking")
     ),
 ]
+# What these modules had in 0.8.0 only for programs that were older still. No page showed it.
+ALIASES = re.compile(r"\.(SEND_TRAINED|BY_FRAGMENTS|RUN_AHEAD|momentary|Weights\.keep)\b|\(beside")
 
 
 def observed(commit, cases, names, folder):
@@ -46,13 +49,10 @@ def today(folder):
 
 
 @pytest.mark.parametrize("commit", COMMITS)
-def test_own_code_trains_the_same_and_finds_all_documented_names(folder, recording, today, commit):
+def test_own_code_trains_the_same(folder, recording, today, commit):
     cases = own_code_corpus.cases()
-    names = own_code_corpus.documented_names(commit)
-    if commit != "0410fba":
-        names.update(FOR_AUTHORS)
     known = recording.recall(commit, cases, today)
-    then = observed(commit, without(cases, known), names, folder)
+    then = observed(commit, without(cases, known), (), folder)
     then["jobs"] |= known
     recording.note(commit, cases, then["jobs"])
 
@@ -61,7 +61,13 @@ def test_own_code_trains_the_same_and_finds_all_documented_names(folder, recordi
     assert {name: today[name] for name in taken if is_refused(today[name])} == {}
     assert not unexplained("own code", commit, then["jobs"], today)
 
+
+@pytest.mark.parametrize("commit", [LAST.commit])
+def test_all_documented_names_are_found(folder, commit):
+    names = own_code_corpus.documented_names(commit).union(FOR_AUTHORS)
+    then = observed(commit, {}, names, folder)
     assert {name: answer for name, answer in then["names"].items() if is_refused(answer)} == {}
     assert len(then["names"]) > 100
     now = observed(TODAY, {}, names, folder)
-    assert not unexplained("names", commit, then["names"], now["names"])
+    shown = {name: answer for name, answer in then["names"].items() if not ALIASES.search(name)}
+    assert not unexplained("names", commit, shown, now["names"])

@@ -20,7 +20,6 @@ from tests.releases.test_studies import LIMIT_S
 pytestmark = pytest.mark.gate
 
 WITH_SCAFFOLD = [release.commit for release in RELEASES if release.protocol >= 21]
-WITH_GUIDE = [release.commit for release in RELEASES if release.protocol >= 22]
 STORED_REVISIONS = {"4993cb2be": "4"}  # earlier releases stored none
 ROUNDS = 30
 STOPS_IN = 6
@@ -124,18 +123,7 @@ def test_a_release_follows_the_experiment_of_todays_founder(network, commit):
     assert algorithm_at(bob) == ("scaffold", "samples")
 
 
-@pytest.mark.parametrize("commit", ["e15a8e4d"])  # later releases have the guide
-def test_the_script_in_the_manual_of_a_release_learns_its_sum(network, commit):
-    seeded = f"import torch; torch.manual_seed(0)\n{script_of_manual(commit)}"
-    (network.folder / "train.py").write_text(seeded)
-    (network.folder / "job.toml").write_text(ALONE)
-    launcher = network.run(TODAY, "--job", "job.toml", "--set", "lr=0.03")
-    output, errors = launcher.communicate(timeout=LIMIT_S)
-    sums = [float(line.split()[-1]) for line in output.splitlines()]
-    assert sums == pytest.approx([4, 4, 4], abs=0.2), errors
-
-
-@pytest.mark.parametrize("commit", WITH_GUIDE)
+@pytest.mark.parametrize("commit", [LAST.commit])
 def test_the_script_in_the_guide_of_a_release_learns_the_digits(network, commit):
     lines = [
         "import torch; torch.manual_seed(0)",

@@ -7,12 +7,8 @@ import inspect
 import sys
 
 from learner import algorithms
+from learner.job.reading import job_from_table
 from learner.lab import build
-
-try:
-    from learner.job.reading import job_from_table
-except ImportError:  # 0410fba
-    from learner.job_file import job_from_table
 
 
 def find(name):
@@ -61,7 +57,7 @@ def named(name):
 
 def at_work():
     """All that an algorithm reaches through `self`."""
-    algorithm = build(job_from_table({}, source="the default job")).groups[0]
+    algorithm = build(job_from_table({}, source="the default job")).peer_batches[0]
     yield from offered("self", algorithm)
     for key in ("trainer", "settings", "traits", "fragments"):
         yield from offered(f"self.{key}", getattr(algorithm, key))

@@ -64,7 +64,7 @@ def test_an_exported_model_answers_as_the_trained_one(tmp_path):
     job = drafted(ward(tmp_path, 100, numbers=3))
     peers = build(job)
     peers.step()
-    module = peers.groups[0].trainer.module()
+    module = peers.peer_batches[0].trainer.module()
     checkpoint.export(tmp_path / "model", module, meaning_of(job, peers.dataset))
     x = peers.dataset.x_test
     assert torch.equal(gossipd.load(tmp_path / "model").network()(x), module(x))

@@ -61,7 +61,7 @@ def test_the_model_beats_the_constant_answer(tmp_path, column):
         peers.step()
     data, task = peers.dataset, job.data.task
     with torch.no_grad():
-        outputs = peers.groups[0].trainer.module()(data.x_test)
+        outputs = peers.peer_batches[0].trainer.module()(data.x_test)
     constant = task.constant(data.y_train, data.classes).expand_as(outputs)
     assert task.loss(outputs, data.y_test) < 0.97 * task.loss(constant, data.y_test)
     assert "too few" not in said
