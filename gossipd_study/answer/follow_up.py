@@ -36,14 +36,11 @@ def likely_follow_up(kind: str, names: Iterable[str], time: str = "") -> str:
     return ""
 
 
-def follow_up_doubt(fit: Mapping[str, Any], terms: Iterable[Mapping[str, Any]] = ()) -> Message:
-    """Return why the estimates may be wrong, if they may. `fit` and its `terms` are JSON."""
+def follow_up_doubt(fit: Mapping[str, Any]) -> Message:
+    """Return why the estimates may be wrong, if they may. `fit` is JSON."""
     if fit["failure"] or fit.get("exposure") or fit.get("entry"):
         return NO_MESSAGE
-    name = fit.get("likely_follow_up")
-    if name is None:  # an answer of 0.3.0
-        numbers = [term["term"] for term in terms if not term["reference"]]
-        name = likely_follow_up(fit["kind"], numbers)
+    name = fit["likely_follow_up"]
     if fit["kind"] == "poisson" and name:
         return Message(
             f"These ratios compare counts, not rates, and mislead if {name} is a record's time at"

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 from gossipd.messages import NO_MESSAGE, Message, Tone
 from gossipd.tasks.metrics import shown, title_of
 from gossipd_study.answer import effects, medians
+from gossipd_study.answer.earlier_forms import completed
 from gossipd_study.answer.follow_up import follow_up_doubt
 from gossipd_study.answer.outcome_words import outcome_of
 from gossipd_study.answer.stored import stored_message
@@ -113,7 +114,8 @@ def on_within(evaluation: Json) -> str:
 def cautions(answer: Json) -> list[Message]:
     """Return the warnings that belong beside a study's answer."""
     warnings = [stored_message(answer, note) for note in answer.get("notes", ())]
-    if (doubt := _doubt(answer)) and str(doubt) not in answer.get("notes", ()):  # as of 0.3.0
+    doubt = _doubt(completed(answer))
+    if doubt and str(doubt) not in answer.get("notes", ()):  # an answer of 0.3.0 lacks this note
         warnings.append(doubt)
     # A model can rank a new site's records well, and still give all of them too high a risk.
     gains = (answer.get("evaluation") or {}).get("joint_minus", {}).get(NEW_SITE, {})
@@ -144,6 +146,7 @@ def of_study(answer: Json, *, on_page: bool = False) -> InShort:
     The sentences have the terminal's wording, or with `on_page` the page's."""
     if answer.get("records") is None:
         return InShort()
+    answer = completed(answer)
     sites = len(answer["sites"])
     if not answer.get("evaluation"):
         return _of_statistics(answer, sites, on_page=on_page)
@@ -233,7 +236,7 @@ def _of_statistics(answer: Json, sites: int, *, on_page: bool) -> InShort:
         figures = [*regression.figures, *figures]
         events = "" if fit["events"] is None else f"with {fit['events']:,} events"
         figures.append(KeyFigure("In the regression", f"{fit['records']:,}", events))
-    if survival := medians.with_labels(cast("StudyAnswer", answer)):
+    if survival := medians.curves_of(cast("StudyAnswer", answer)):
         of_curves = (medians.log_rank_sentence(survival), medians.median_sentence(survival))
         sentences += filter(None, of_curves)
         figures += _median_figures(survival)
@@ -280,7 +283,7 @@ def _of_regression(answer: StudyAnswer) -> InShort:
 
 def _doubt(answer: Json) -> Message:
     fit = answer.get("regression_fit")
-    return follow_up_doubt(fit, answer["regression"]) if fit else NO_MESSAGE
+    return follow_up_doubt(fit) if fit else NO_MESSAGE
 
 
 def _side(evaluation: StudyEvaluation, other: str) -> int | None:

@@ -15,20 +15,10 @@ if TYPE_CHECKING:
 NOT_REACHED = "not reached"
 
 
-def with_labels(answer: StudyAnswer) -> SurvivalCurves | None:
-    """Return the answer's curves, if any, with their `time_unit` and `event`.
-
-    An answer of 0.4.0 or earlier has these only in its other parts, if at all."""
+def curves_of(answer: StudyAnswer) -> SurvivalCurves | None:
+    """Return the answer's curves; None if it has none."""
     survival = answer.get("curves")
-    if not survival or not survival["curves"]:
-        return None
-    survival = survival.copy()
-    table = answer.get("table_one")
-    units = {column["column"]: column["unit"] for column in table["columns"]} if table else {}
-    fit = answer.get("regression_fit")
-    survival.setdefault("time_unit", units.get(survival["time"], ""))
-    survival.setdefault("event", fit.get("event", "") if fit else "")
-    return survival
+    return survival if survival and survival["curves"] else None
 
 
 def is_of_death(survival: SurvivalCurves) -> bool:

@@ -5,7 +5,7 @@ It is one JSON object: `records`, the fields of `statistics.StudyStatistics`, `e
 
 Its notes and the regression's failure are strings in the terminal's wording. Where the page words
 one differently, the stored answer also has that wording, under PAGE_WORDING. Answers of 0.3.0 lack
-this key, and read the same in both places.
+this key, and read the same in both places. `earlier_forms` completes other keys of old answers.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ PAGE_WORDING = "page_wording"
 def as_json(value: Any, version: int) -> Any:
     """Convert as `dataclasses.asdict` does, without the fields of later versions of the totals.
 
-    Sites of an earlier release must sign the same answer."""
+    A site may have signed this answer already, with the release that began the study."""
     if is_dataclass(value):
         return {
             field.name: as_json(getattr(value, field.name), version)

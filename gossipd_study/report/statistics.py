@@ -15,7 +15,7 @@ from gossipd_study.answer.effects import (
     percent,
     term_name,
 )
-from gossipd_study.answer.medians import with_labels
+from gossipd_study.answer.medians import curves_of
 from gossipd_study.answer.statistics import KINDS, is_of_column
 from gossipd_study.report.arms import arm_blocks, arm_methods
 from gossipd_study.report.document import Block, Details, Forest, Paragraph, Section, Table
@@ -144,7 +144,7 @@ def _time_to_event(answer: StudyResults, time: str, event: str) -> str:
     """Word the outcome of a Cox regression or of curves. `time` is its column."""
     table = answer.get("table_one")
     units = {column["column"]: column["unit"] for column in table["columns"]} if table else {}
-    survival = with_labels(answer)
+    survival = curves_of(answer)
     unit = survival["time_unit"] if survival else units.get(time, "")
     text = f"the time in {unit}" if unit else "the time"
     if time.casefold() not in ("time", unit):
@@ -240,7 +240,7 @@ def methods(answer: StudyResults) -> Iterator[str]:
     fit = answer["regression_fit"]
     if fit and not fit["failure"]:
         yield from _regression_methods(fit, answer)
-    curves = with_labels(answer)
+    curves = curves_of(answer)
     if curves:
         if curves["event"] and (not fit or fit["failure"]):
             yield f"The outcome is {_time_to_event(answer, curves['time'], curves['event'])}."

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from gossipd_study.answer.earlier_forms import completed
 from gossipd_study.answer.study_evaluation import StudyEvaluation, method
 from gossipd_study.report import statistics, study_evaluation
 from gossipd_study.report.document import Block, Paragraph, Section
@@ -41,6 +42,7 @@ def findings(answer: StudyResults, local_results: Sequence[Block] = ()) -> list[
     """Build the sections on Table 1, the model, the regression and the curves, where they exist.
 
     Without an evaluation over all sites, the model's section has this site's `local_results`."""
+    answer = completed(answer)
     evaluation = answer.get("evaluation")
     model = study_evaluation.blocks(evaluation) if evaluation else local_results
     sections = [
@@ -55,6 +57,7 @@ def methods(answer: StudyResults, software: str) -> list[Block]:
     """Describe how the findings were computed, in one paragraph that ends with `software`."""
     if answer.get("records") is None:
         return []
+    answer = completed(answer)
     sentences = [
         "The results were computed from totals over the sites, where the records stayed.",
         f"The sites' parts of each total were {'' if answer['masked'] else 'not '}masked.",

@@ -27,7 +27,7 @@ Line = list[tuple[float, float, float, float]]  # (time, survival, low, high)
 
 def survival_sections(answer: StudyResults) -> list[Section]:
     """Build the section of the curves of an answer, if that has any."""
-    survival = medians.with_labels(answer)
+    survival = medians.curves_of(answer)
     if not survival:
         return []
     curves = survival["curves"]

@@ -13,12 +13,10 @@ and indented rows below it:
 from __future__ import annotations
 
 from collections.abc import Iterator
-from copy import deepcopy
 from typing import TYPE_CHECKING
 
 from gossipd_study.answer.descriptions import (
     FULL_DIGITS,
-    MAX_EXACT_DIGITS,
     ROUNDED_DIGITS,
     SUMMARY_DIGITS,
 )
@@ -54,8 +52,6 @@ def table_one(answer: StudyResults) -> list[Block]:
     if not table:
         return []
     columns = table["columns"]
-    if answer["least_records"] > 1:
-        columns = [_without_long_quartiles(column) for column in columns]
     time = _time_column(answer)
     is_by_event = bool(time) and table["groups"][1:] == BY_EVENT
     has_tests = any(column["test"] for column in columns)
@@ -158,17 +154,6 @@ def _time_column(answer: StudyResults) -> str:
         return curves["time"]
     fit = answer.get("regression_fit")
     return fit.get("time", "") if fit else ""
-
-
-def _without_long_quartiles(column: DescribedColumn) -> DescribedColumn:
-    """Round the long quartiles of an answer for which a site ran gossipd 0.3.0."""
-    column = deepcopy(column)
-    for summary in filter(None, column["summaries"]):
-        for key in ("lower_quartile", "median", "upper_quartile"):
-            if abs(summary[key]) >= 10**MAX_EXACT_DIGITS:
-                summary[key] = float(f"{summary[key]:.{ROUNDED_DIGITS}g}")
-                column["has_rounded_quartiles"] = True
-    return column
 
 
 def _has_rounded_means(column: DescribedColumn) -> bool:

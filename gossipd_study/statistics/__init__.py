@@ -5,9 +5,9 @@ terms, and gets back their total. Start reading at `computation`, which explains
 `disclosure`. `analysis` runs Table 1, the regression and the survival curves, `evaluation` judges
 the model, and `gossipd_study.learner_commands` connects both to the daemon.
 
-Sites of different releases compute together, so the order and layout of the totals must not change.
-Newer totals, such as those of `disclosure`, exist only if all sites know them. *Beside 0.3.0* means
-that some site runs that release.
+A study that has begun goes on with its stored totals, so their order and layout must not change.
+Newer totals, such as those of `disclosure`, need a newer version (`learner.protocol.totals`).
+*Beside 0.3.0* means that a site has begun the study with that release.
 
 - A `Group`, usually called `group`, is the sites that compute together.
 - A *patient* is a group of records. The threshold for small cells counts patients, not rows.

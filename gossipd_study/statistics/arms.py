@@ -30,7 +30,7 @@ LIST_WITH_FLAG = Remedy(
 
 
 def remedy_for_unlisted(group: Group) -> Remedy:
-    """Say how to tell unlisted values apart. Sites of earlier releases must store the same note."""
+    """Say how to tell unlisted values apart. A study keeps the note of its version."""
     return LIST_WITH_FLAG if group.version >= MINIMAL_WITHHOLDING else LIST_IN_JOB
 
 

@@ -38,7 +38,7 @@ class Group:
     sites: tuple[str, ...]  # their names, in the same order everywhere
     own: int  # this site's index in `sites`
     least_records: int  # this owner's threshold for small cells
-    version: int = TOTALS_VERSION  # of the totals: the lowest that any of the sites knows
+    version: int = TOTALS_VERSION  # of the totals: the lowest with which any site has begun
     # Whether a cell to which three sites contribute needs the minimum only in its total.
     trusts_masks: bool = False
     # Of each Table 1 that this site has computed with other sites: its records, then each group's.
@@ -46,7 +46,7 @@ class Group:
 
     @property
     def checks_parts(self) -> bool:
-        """Whether all sites can agree on coarser totals (`disclosure`). Those of 0.3.0 cannot."""
+        """Whether all sites can agree on coarser totals (`disclosure`). Not beside 0.3.0."""
         return self.version >= CHECKED_PARTS
 
     @property

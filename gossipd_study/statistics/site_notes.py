@@ -221,7 +221,7 @@ def _rows_with(cells: Cells, word: str) -> Mask:
 
 def add_site_notes(answer: dict[str, Any], own: list[SiteNote], group: Group) -> Computation[None]:
     """Exchange the sites' notes. The answer gets all as `site_notes`, and the doubts as `notes`."""
-    if not group.checks_parts:  # a site runs 0.3.0, which computes no such total
+    if not group.checks_parts:  # beside 0.3.0, there is no such total
         rows = [_as_row(group.sites[group.own], note) for note in own]
     else:
         texts = yield from gather_texts(json.dumps(msgspec.to_builtins(own)) if own else "", group)

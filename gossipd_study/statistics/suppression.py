@@ -16,7 +16,7 @@ the groups:
    several pools. Other lines join a step only if they are not enough for each other.
 2. *Release* the cells of each pool one by one, as long as the rule holds.
 
-Sites of 0.3.0 and 0.4.0 know only the first step, with one pool a column (see `pooling`).
+Beside 0.3.0 and 0.4.0, there is only the first step, with one pool a column (see `pooling`).
 """
 
 from __future__ import annotations

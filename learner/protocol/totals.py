@@ -11,7 +11,9 @@ from dataclasses import dataclass
 from typing import Any
 
 # The versions of the computation. Each has its own order and layout of totals, and its own keys in
-# the answer. So the sites use the newest version that all of them know.
+# the answer. A study keeps the version with which it has begun: its stored totals are replayed in
+# that layout, and totals of another layout could be subtracted from them. So the old versions serve
+# only stored studies.
 FIRST_TOTALS = 1  # release 0.3.0
 CHECKED_PARTS = 2  # 0.4.0: the sites agree on coarser totals if one site adds few records
 MINIMAL_WITHHOLDING = 3  # 0.5.0: only needed cells are withheld; bands; the median follow-up

@@ -22,7 +22,9 @@ FOR_AUTHORS = [
     ),
 ]
 # What these modules had in 0.8.0 only for programs that were older still. No page showed it.
-ALIASES = re.compile(r"\.(SEND_TRAINED|BY_FRAGMENTS|RUN_AHEAD|momentary|Weights\.keep)\b|\(beside")
+ALIASES = re.compile(
+    r"\.(SEND_TRAINED|BY_FRAGMENTS|RUN_AHEAD|momentary|Weights\.keep)\b|\((beside|shelf)"
+)
 
 
 def observed(commit, cases, names, folder):

@@ -5,6 +5,7 @@ from dataclasses import asdict
 import numpy as np
 import pytest
 
+from gossipd_study.answer.earlier_forms import completed
 from gossipd_study.report.table_one import table_one
 from gossipd_study.statistics.computation import Group, run_together
 from gossipd_study.statistics.disclosure import exposed
@@ -121,6 +122,6 @@ def test_the_report_rounds_long_quartiles_and_says_so(tmp_path, version):
         table_one=True,
         version=version,
     )
-    (table,) = table_one(asdict(result))
+    (table,) = table_one(completed(asdict(result)))
     assert "≈5551000 (5491000 to 5611000)" in [row[1] for row in table.rows]
     assert "quartiles of cost are rounded" in table.note
