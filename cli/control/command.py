@@ -69,9 +69,7 @@ def takes_run(command: argparse.ArgumentParser) -> None:
 
 
 def chosen_run(arguments: Arguments) -> dict[str, str]:
-    """Return the parameter `run` for an API method if the user gave a RUN, and otherwise no
-    parameter. Daemons of the first releases do not know this parameter.
-    """
+    """Return the parameter `run` for an API method if the user gave a RUN."""
     run = getattr(arguments, "earlier", None)
     return {"run": run} if run else {}
 

@@ -84,7 +84,7 @@ def all_rounds(target: Target, since: int = 0, run: str = "") -> list[StoredRoun
     before = 0  # the oldest round so far, before which the next page ends; 0 for the first page
     while True:
         params: dict[str, Any] = {"since": since, "limit": PAGE} | ({"run": run} if run else {})
-        if before:  # daemons of the first release do not know this parameter
+        if before:
             params["before"] = before
         page: list[StoredRound] = call(target, "metrics.get", params)["history"]
         if page:

@@ -196,7 +196,7 @@ def _invite(target: Target, arguments: Arguments) -> None:
     present(lambda: answer, view, arguments)
     if arguments.mail:
         print("gossipctl: attach the file that `make wheel` builds", file=sys.stderr)
-    if answer.get("warning"):  # daemons of the first release give no warning
+    if answer["warning"]:
         print(f"gossipctl: {printable_lines(answer['warning'])}", file=sys.stderr)
 
 

@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 
 PLAIN = "  (PLAIN: neither encrypted nor authenticated)"
 SIGNS = {"ok": "ok", "note": "note", "problem": "PROBLEM"}
-# Defaults for the keys that were added later, which daemons of the first release do not send.
 
 
 def add_commands(commands: Commands) -> None:

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
         Waiting,
     )
 
-# Defaults for the keys that were added later, which daemons of the first release do not send.
 PAUSED = "training is paused after the current batch; to go on: gossipctl train resume"
 MAX_AWAITED = 3  # how many peers the line `waiting` names
 # Plain words for the daemon's verdicts on what a neighbour's model does for this peer.

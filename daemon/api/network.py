@@ -176,8 +176,7 @@ async def rotate_key(node: Node, /) -> RotatedKey:
     successor = await node.successor()
     if had_links:
         await successor.first_neighbour()
-    # The restart is over by now. `restarting` is only kept for clients of the first release, whose
-    # daemon answered before it.
+    # The restart is over by now, but the manual shows the key `restarting`.
     return {"before": old, "peer": new, "spelled": spelled(new), "restarting": True}
 
 

@@ -93,7 +93,7 @@ class MatchedColumn(PreviewColumn):
     ]
     values: Annotated[list[MatchedValue], "the column's values, if it has only a few"]
     is_changed: Annotated[bool, "whether the matching translates the heading, a value or the unit"]
-    guesses: Annotated[list[str], "always empty; kept for clients of gossipd 0.3.0"]
+    guesses: Annotated[list[str], "always empty"]
     problems: Annotated[list[str], "the problems of this column that prevent training"]
     notes: Annotated[list[str], "remarks that the owner should check, but that allow training"]
 

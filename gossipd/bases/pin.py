@@ -42,9 +42,7 @@ MAX_OTHER_BYTES = 1 << 27  # of any other file; tokenizers have up to 35 MB
 MAX_WIDTH = 1 << 16  # the most features that a base may compute for one input
 MAX_TEXT = 200  # the most characters in a text field of a pin
 PROCESSOR = "processor_config.json"  # transformers 5 saves the image processor of CLIP in it
-# An export adds this key to the pin if its model reads whole pictures and long texts, which gossipd
-# 0.2.0 would silently crop and cut. That release refuses a pin with an unknown key, and prints the
-# key. So the key is itself the error message. Later releases ignore it.
+# Exports of 0.3.0 to 0.8.0 may have this key in their pin. It has no meaning.
 NEEDS_UPGRADE = "this model needs gossipd 0.3.0 or later: upgrade gossipd"
 
 
@@ -127,8 +125,6 @@ class Base:
             "library": self.library,
             "width": self.width,
             **{key: value for key, value in optional.items() if value},
-            # Only a gated base gets this key, because gossipd 0.2.0 refuses a pin that has it. That
-            # refusal is wanted, since the release would send the base to other peers.
             **({"gated": True} if self.gated else {}),
             "files": {file.name: {"size": file.size, "sha256": file.sha256} for file in self.files},
         }

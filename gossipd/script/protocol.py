@@ -37,8 +37,7 @@ learner:
 - `sizes`: the numbers by which the learner judges the turn, or null. The keys are:
   - `change`: the distance by which the turn has moved the parameters;
   - `moments`: a norm of the optimizers' second moments;
-  - `statistics`, `mixed_statistics`: the norm of BatchNorm's running statistics now, and right
-    after the last mixing;
+  - `statistics`: the norm of BatchNorm's running statistics;
   - `rate`: the expected length of a step, which is the mean learning rate times the square root of
     the number of trained values;
 - `judged`: whether the script's part has judged the turn by its losses;

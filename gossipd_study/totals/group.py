@@ -47,7 +47,9 @@ class SiteState(msgspec.Struct, frozen=True):
     group: str = ""  # the digest of all keys, once the site has stored them
     ended_after: int | None = None  # the number of totals, once it needs no more
     has_failed: bool = False
-    checks_parts: bool = False  # how 0.4.0 says and reads that the version is CHECKED_PARTS
+    # A notice of 0.4.0 has this in place of `version`. It is still written: a site that has not
+    # been upgraded yet would otherwise store another version than the rest of its group.
+    checks_parts: bool = False
     answer: Fingerprint | None = None  # which it signs when it has ended (since 0.4.0)
     version: int = FIRST_TOTALS  # of the totals, when the key was made (since 0.5.0)
 

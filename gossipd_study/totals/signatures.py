@@ -6,7 +6,7 @@ Two close numbers can still round apart, so the figures are rounded on several s
 Answers are the same if they agree on one grid, and then no figure differs by more than a step.
 
 The fingerprint is in the notice with which a site ends its totals (`gossipd_study.totals.group`).
-Sites of 0.3.0 pass it on, and sign none themselves.
+A site that has ended its totals with 0.3.0 has signed none.
 """
 
 from __future__ import annotations

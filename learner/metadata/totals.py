@@ -101,7 +101,7 @@ def revealed_by_statistics(job: Job) -> list[str]:
     asked = job.statistics
     sentences = [IN_GENERAL]
     is_masked = len(job.study.expected) > 2
-    # A closed study needs gossipd 0.4.0 at all sites. Any other may have older ones.
+    # A site may have begun this study with 0.3.0, unless it is closed: that release had none.
     if not job.study.closed:
         consequence = "only the masks protect you" if is_masked else "your site then stops instead"
         sentences.append(BESIDE_OLD_SITES.format(consequence=consequence))

@@ -20,8 +20,6 @@ from typing import Any
 
 import torch
 
-from gossipd.bases.pin import NEEDS_UPGRADE
-from gossipd.inputs.preparation import WHOLE
 from gossipd.messages import Message
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError, on_error
@@ -278,11 +276,7 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     elif data.site:
         meaning["figures_at"] = data.site
     if job.model.base:
-        # Old releases would misread a file whose preparation has the version WHOLE or a later one.
-        # The key NEEDS_UPGRADE makes them refuse it.
-        meaning["base"] = job.model.pinned | (
-            {NEEDS_UPGRADE: True} if data.preparation >= WHOLE else {}
-        )
+        meaning["base"] = dict(job.model.pinned)
         meaning["model"]["trained"] = job.model.trained
     meaning |= {
         "target": job.data.target,

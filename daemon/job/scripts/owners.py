@@ -287,8 +287,7 @@ class RunOwners:
     def _about_to_post(self) -> set[str]:
         """Return the members that have their final models, but have not called `post` yet."""
         local = self._local
-        # A member sends UNMIXED with its final model, and STEPS_SHARE in `post`. Older releases
-        # send neither.
+        # A member sends UNMIXED with its final model, and STEPS_SHARE in `post`.
         ending = self._notices.read(UNMIXED, self._run).keys() & local.trainers.live_others()
         have_posted = self._notices.read(STEPS_SHARE, self._run).keys()
         return ending - have_posted - local.members.left_out

@@ -15,10 +15,9 @@ class GapEvent(TypedDict):
 
     lost: Annotated[int, "the minimum number of lost events; 0 if that is not known"]
     cause: Annotated[
-        Literal["restart", "overflow", "limit"],
+        Literal["restart", "overflow"],
         "`restart`: the client's cursor `since` is from an earlier start of the daemon. `overflow`:"
-        " the events are no longer kept. `limit`, only from gossipd 0.5.0: there were more events"
-        " than one call of `events.list` returns",
+        " the events are no longer kept",
     ]
 
 

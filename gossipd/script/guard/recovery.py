@@ -86,7 +86,6 @@ class Recovery:
         # By the index of a parameter group: the sum of its learning rates in this turn's steps.
         self._rate_sums: dict[int, Any] = {}
         self._steps_in_rate_sums = 0  # the number of steps in each sum
-        self._mixed_statistics_norm = 0.0  # of BatchNorm's statistics, after the last mixing
         # Each tensor that is trained but not exchanged, with its copy from the last good turn.
         self._unshared_copies: list[tuple[Tensor, ExactCopy]] = []
         # The largest second moments, by a weight's id and the key in its state: at the last
@@ -126,13 +125,6 @@ class Recovery:
         others = [known for known in self._all_optimizers() if not weights & weights_in([known])]
         self._optimizers = Optimizers([*others, optimizer])
         self.gradient_norms.follow(self._optimizers, stepping=optimizer)
-
-    def on_mixed(self, attachment: Attachment) -> None:
-        """Measure BatchNorm's statistics after the mixing, so that the guard does not blame this
-        script for their change."""
-        self._mixed_statistics_norm = (
-            self._statistics_norm() if attachment.welcome.exchanges_buffers else 0.0
-        )
 
     def after_step(self) -> None:
         """Count a step, and add its learning rates to the turn's sums."""
@@ -184,7 +176,6 @@ class Recovery:
             "change": change,
             "moments": moments,
             "statistics": statistics,
-            "mixed_statistics": self._mixed_statistics_norm,
             "rate": self._take_rate(exchanged),
         }
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     import torch
 
 # The names of two properties. The first has this module's hashes. The second has hashes of only a
-# few values of the tensors, which earlier releases compare.
+# few values of the tensors, which checkpoints and peers of 0.8.0 have too.
 HASHES_PROPERTY = "frozen values"
 SAMPLES_PROPERTY = "frozen weights"
 # The number of values that are read at a time.
@@ -163,7 +163,7 @@ def digest(texts: Sequence[str]) -> str:
 
 def agree(first: str, second: str) -> bool:
     """Check whether two results of `digest` describe equal weights. An empty digest agrees with
-    every digest, because earlier releases send no digest.
+    every digest, because the runs of earlier releases have none.
     """
     if not first or not second or first == second:
         return True

@@ -256,8 +256,6 @@ class Handover:
                 self._weights.replace(mixed, buffers=buffers, ranges=changed)
         if changed is None:
             make_equal(self._optimizers)
-        if attachment.welcome.has_guard:
-            self._recovery.on_mixed(attachment)
         if mixed is not None and sent is not None:
             sent[:] = mixed  # later changes are relative to this model
         self._mixing_samples = (before, self._weights.sample())

@@ -132,16 +132,11 @@ async def _use_relay(node: Node, relay_code: str) -> Check:
     check = Check("relay", unchecked=[FIREWALLS])
     if relay_code:
         try:
-            added = await relays.add(node, relay_code)
+            await relays.add(node, relay_code)
         except RpcError as error:
             message = Message.of(error)
             details = {"details": str(message)} if "page" in error.data else {}
             raise RpcError(error.code, message, field="relay_code", **details) from None
-        if added["older"]:
-            check.warnings.append(
-                f"Ask {', '.join(added['older'])} to update gossipd. Older versions would send the"
-                " study and its models to the relay."
-            )
     known = await relays.listed(node)
     if not known:
         raise wrong("relay_code", "Paste the code that the relay's operator has sent you.")

@@ -238,7 +238,7 @@ def _column_view(match: Match, fitted: MatchedTable, table: Table, own: OwnTable
             for value in values
         ],
         "is_changed": name in own.names or name in own.values or name in own.factors,
-        "guesses": [],  # for clients of 0.3.0
+        "guesses": [],
         "problems": page_texts(problems),
         "notes": page_texts(notes if match.needs_answer else [*match.doubts, *notes]),
     }

@@ -12,7 +12,7 @@ from safetensors.torch import save_file
 
 import gossipd
 from gossipd.bases import pinning, storage
-from gossipd.bases.pin import NEEDS_UPGRADE
+from gossipd.bases.pin import NEEDS_UPGRADE, Base
 from gossipd_study.drafts.check import check
 from gossipd_study.drafts.drafted_job import draft_job
 from gossipd_study.results.prediction import answered
@@ -111,7 +111,8 @@ def test_an_export_reads_pictures_beside_other_columns_as_training_did(tmp_path)
     model = gossipd.load("model")
     answers = model.predict([{name: one[n] for name, one in columns.items()} for n in ROWS])
     assert sorted(one["dark"] for one in answers) == expected
-    assert NEEDS_UPGRADE in model.facts["base"]
+    pin = model.facts["base"]
+    assert Base.read(pin | {NEEDS_UPGRADE: True}) == Base.read(pin)  # as 0.8.0 has exported it
     with pytest.raises(LearnerError, match="more than a picture"):
         answered("model", "scans", {})
     (tmp_path / PATHS[3]).write_bytes(b"cut")
