@@ -21,7 +21,6 @@ from daemon.job.bases.job_base import JobBase
 from daemon.job.best.candidate_files import STREAM as CANDIDATE
 from daemon.job.dispatcher import Dispatcher
 from daemon.job.exchange.mixing_graph import topology_of
-from daemon.job.exchange.plans.line_rates import PLANNING
 from daemon.job.life import State, Status
 from daemon.job.monitors.absences import watch_absences
 from daemon.job.monitors.early_end import EarlyEnd
@@ -65,7 +64,6 @@ from gossipd.messages import Message, Remedy
 from gossipd.tasks.directions import why_unclear
 from learner.job.defaults import ScriptTraits
 from learner.job.lengths import written_length
-from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 from learner.job.wires import with_wire
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -565,8 +563,6 @@ class LocalJob:
         allowed_messages = (
             exchange_of(posted.job).allowed_messages if posted.job.trains else AllowedMessages()
         )
-        if posted.job.trains and may_have_plan(posted.job):
-            allowed_messages += PLANNING
         # In an experiment, neighbours may fetch the models of earlier runs.
         if posted.job.experiment.number:
             allowed_messages += AllowedMessages(streams=(EARLIER,))

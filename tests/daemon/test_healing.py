@@ -8,8 +8,8 @@ import networkx
 import pytest
 import trio
 
+from daemon.job.exchange.plans.conditions import ConditionsExchange
 from daemon.job.exchange.plans.planner import Planner
-from daemon.job.exchange.sliced.turns import SlicedTurns
 from daemon.job.state.messages import Announce, Conditions, InHistory, TrainState
 from learner.protocol.messages import Working
 from learner.protocol.slices import TakeJointState
@@ -323,18 +323,18 @@ async def test_a_link_that_keeps_dropping_costs_its_ends_no_exchange(peers, down
 @pytest.mark.gate
 async def test_owners_who_become_partners_during_a_turn_get_each_others_notes(peers, monkeypatch):
     """As after a return, when the graph is stale. Each would wait for the other's note for ever."""
-    publish = Planner._publish_conditions
+    publish = ConditionsExchange.publish
     unaware = set()
 
-    def publish_once_without_partners(planner, digest):
+    def publish_once_without_partners(conditions, reference):
         with monkeypatch.context() as stale:
-            if planner.exchange_round > 5 and planner not in unaware:
-                unaware.add(planner)
-                stale.setattr(planner, "_partners", list)
-                stale.setattr(type(planner._local.overlay.graph), "learners", lambda graph: [])
-            publish(planner, digest)
+            if conditions._planner.exchange_round > 5 and conditions not in unaware:
+                unaware.add(conditions)
+                stale.setattr(conditions._partners, "near", list)
+                stale.setattr(type(conditions._local.overlay.graph), "learners", lambda graph: [])
+            publish(conditions, reference)
 
-    monkeypatch.setattr(Planner, "_publish_conditions", publish_once_without_partners)
+    monkeypatch.setattr(ConditionsExchange, "publish", publish_once_without_partners)
     network = Network(lines_of("ab", 0.05), rounds=20)
     async with peers() as start:
         await begin(start, network.owners)
@@ -349,18 +349,18 @@ async def test_a_founder_sends_a_whole_model_to_a_partner_that_waits_for_one(
     peers, monkeypatch, names, later_s
 ):
     """As after a restart, when that partner has decided without this owner's note."""
-    await_conditions = Planner._await_conditions
+    await_conditions = ConditionsExchange.gather
 
-    async def decide_alone_once(planner):
-        notes = await await_conditions(planner)
-        if planner.exchange_round > 1:
+    async def decide_alone_once(conditions):
+        notes = await await_conditions(conditions)
+        if conditions._planner.exchange_round > 1:
             return notes
-        if planner._local is network.owners[0].peer.job.local:
+        if conditions._local is network.owners[0].peer.job.local:
             return {}
         await trio.sleep(later_s)
         return notes
 
-    monkeypatch.setattr(Planner, "_await_conditions", decide_alone_once)
+    monkeypatch.setattr(ConditionsExchange, "gather", decide_alone_once)
     network = Network(lines_of(names), rounds=20, plan={"bits": 4.0, "rounds": 1})
     async with peers() as start:
         await begin(start, network.owners)
@@ -375,18 +375,18 @@ async def test_no_history_is_founded_again_with_a_partner_that_has_fallen_silent
     peers, monkeypatch
 ):
     foundings = []
-    contribute = Planner._contribute
+    on_contributed = Planner.on_contributed
 
-    async def found_beside_silence(planner, done, head=None):
-        if head is not None:
+    def found_beside_silence(planner, way, *, completed):
+        if way.first_head is not None:
             foundings.append((planner, planner.exchange_round))
-        return await contribute(planner, done, head)
+        on_contributed(planner, way, completed=completed)
 
     def from_second_turn(terms, states, *, me, **options):
         return None if states[me].round == 1 else first_head(terms, states, me=me, **options)
 
     monkeypatch.setattr("daemon.job.exchange.plans.planner.first_head", from_second_turn)
-    monkeypatch.setattr(Planner, "_contribute", found_beside_silence)
+    monkeypatch.setattr(Planner, "on_contributed", found_beside_silence)
     network = Network(lines_of("ab"), rounds=21, plan={"bits": 4.0, "rounds": 4})
     silent = network.owners[1]
     silent.hangs[2] = 60.0
@@ -444,10 +444,9 @@ def spoil(owner, fault):
 
     local.send = send_wrong
     if kind is Report:
-        turns = owner.peer.job._supervisor.current.exchange.planner.sliced
-        turns.contribute = lambda report, *arguments, **options: SlicedTurns.contribute(
-            turns, msgspec.structs.replace(report, steps_s=1e6), *arguments, **options
-        )
+        sliced = owner.peer.job._supervisor.current.exchange._sliced
+        report = sliced._report
+        sliced._report = lambda done: msgspec.structs.replace(report(done), steps_s=1e6)
     elif kind is None:
         arithmetic = owner.peer.learner.learner._session._exchange.joint.arithmetic
         apply_joint = arithmetic.apply_joint

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import gossipd
-from daemon.job.exchange.plans import planner
+from daemon.job.exchange.plans.exchange import PlannedExchange
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state import waiting
 from daemon.job.state.messages import Conditions, InHistory, TrainState
@@ -364,14 +364,14 @@ async def test_partners_know_each_others_round_when_a_history_ends_after_a_long_
 @pytest.mark.quick
 async def test_a_partner_that_plans_nothing_is_mixed_in_every_round(peers, monkeypatch):
     network = Network(lines_of("abc"), rounds=5)
-    create = planner.Planner.__init__
+    create = PlannedExchange.__init__
 
-    def without_plan_at_c(exchange, setup, gathering):
+    def without_plan_at_c(exchange, setup):
         if setup.local.overlay.my_id == network.owners[2].peer.id:
             setup = dataclasses.replace(setup, has_plan=lambda: False)
-        create(exchange, setup, gathering)
+        create(exchange, setup)
 
-    monkeypatch.setattr(planner.Planner, "__init__", without_plan_at_c)
+    monkeypatch.setattr(PlannedExchange, "__init__", without_plan_at_c)
     async with peers() as start:
         await network.train(start)
         for owner in network.owners:

@@ -185,19 +185,19 @@ async def test_a_donor_makes_one_copy_of_its_state_for_all_that_fetch_it(peers):
     async with peers() as start:
         await begin(start, network.owners)
         await reach(first, 3)
-        planner = first.peer.job._supervisor.current.exchange.planner
+        sliced = first.peer.job._supervisor.current.exchange._sliced
         want = Want(0, first.peer.job.run, "state none", 0)
         blobs = []
 
         async def fetch(owner):
-            blobs.append(await planner.provide(owner.peer.id, want))
+            blobs.append(await sliced.provide(owner.peer.id, want))
 
         async with trio.open_nursery() as nursery:
             for owner in others:
                 nursery.start_soon(fetch, owner)
         assert len({id(blob.data) for blob in blobs}) == 1
         await end(network.owners)
-        assert planner._driver.transfers._given_state is None
+        assert sliced._driver.transfers._given_state is None
 
 
 async def test_a_member_that_never_gives_the_entry_that_it_claims_stops_no_replay(

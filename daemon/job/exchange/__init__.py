@@ -1,7 +1,13 @@
 """Exchanges models in each round: chooses the partners, moves the messages, and weights them.
 
-Start reading at `interface`. `rounds` implements it for sync jobs, and `async_rounds` for async
-jobs.
+Start reading at `interface`. Each way to exchange has a folder with an `Exchange`:
+- `gossip`: sync rounds with neighbours, whole or compressed;
+- `async_gossip`: no peer waits for another;
+- `sliced`: one joint model, compressed;
+- `sums`: secure aggregation.
+
+`plans` chooses between `gossip` and `sliced` in each turn. The modules beside this one serve
+several ways.
 
 A peer announces each round's message with a note. A neighbour requests the message with a `Want`,
 and gets an `Offer` that describes it, and then the bytes. Their field `version` is a round's
@@ -13,9 +19,7 @@ round. They then swap messages in the *background*, as all peers of an async job
 Afterwards each adds a *delta* to its model: weight × (partner's message − own message).
 
 With a plan, members tell each other their *conditions* before each exchange, such as their measured
-times (`planner`). To compress with one joint model, they change to the sliced exchange
-(`learner.slices`). `slice_turns` carries out its machine's work within a round, `slice_driver`
-gives the machine its events at any time, and `slice_transfers` moves its blobs.
+times. To compress with one joint model, they change to the sliced exchange (`learner.slices`).
 
 Terms that several folders use:
 - *update*: the change that a peer's steps make to its model in one round.

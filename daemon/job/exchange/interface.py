@@ -1,10 +1,10 @@
 """Defines `Exchange`, through which a round sends its message and gets those of its partners.
 
-To add an exchange, write a class and list it in `daemon.job.round.modes`.
+To add an exchange, derive a class and list it in `daemon.job.round.modes`.
 
-A round calls `before_training`, trains, and mixes what `gathering` has collected. The exchange
-decides what it offers, what it fetches and waits for, and in how many phases. It can send its own
-commands to the learner between the phases.
+A round calls `before_training`, trains, calls `encode`, and mixes what `gathering` has collected.
+The exchange decides what it offers, what it fetches and waits for, and in how many phases. It can
+send its own commands to the learner between the phases.
 
 Every exchange keeps these rules:
 - it tells its neighbours about each round, by `Announce` or `LocalPeer.send_state`. Otherwise they
@@ -19,6 +19,7 @@ model, and the round has no result and uses up none of the job's rounds.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
@@ -111,84 +112,72 @@ class SpansRounds(Protocol):
         Raises LearnerFailed, LearnerDied."""
 
 
-class PlansTurns(Protocol):
-    """Chooses the length of each turn, and the form of its message."""
-
-    turn: Turn  # the current one, set by `Exchange.before_training`
-
-    @property
-    def warning(self) -> Message:
-        """Names the members that keep disturbing the plan."""
-
-    @property
-    def joint_partners(self) -> tuple[str, ...]:
-        """The members with which this peer makes the next joint model."""
-
-    @property
-    def is_turn_begun(self) -> bool:
-        """Whether a partner that has this peer's joint model has ended the next turn's steps."""
-
-    @property
-    def is_replaying(self) -> bool:
-        """Whether this turn has no steps, and only mixes an exchange that this peer has missed."""
-
-    @property
-    def catches_up(self) -> bool:
-        """Whether the exchange itself brings this peer to its partners' model and round."""
-
-    @property
-    def follows_history(self) -> bool:
-        """Whether a sliced exchange's joint model will replace any other model of this peer."""
-
-    def doubts(self, peer: str) -> bool:
-        """Whether the round that this neighbour reports is implausible. This peer then jumps to
-        that round only together with another neighbour's report."""
-
-    async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
-        """Return the message to send, from the learner's reply to the turn. Raises LearnerFailed,
-        LearnerDied."""
-
-
-class NoPlan:
-    """The constant plan: turns of one round, whose messages are sent as they are."""
-
-    turn = UNPLANNED
-    warning = NO_MESSAGE
-    joint_partners: tuple[str, ...] = ()
-    is_turn_begun = False
-    is_replaying = False
-    catches_up = False
-    follows_history = False
-
-    def doubts(self, peer: str) -> bool:
-        return False
-
-    async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
-        return message
-
-
-class Exchange(Protocol):
-    """Sends and receives the models in all rounds of one run."""
+class Exchange:
+    """Sends and receives the models in all rounds of one run. The defaults suit gossip without a
+    plan."""
 
     # Whether neighbours are in the same round. If so, a peer that falls behind catches up.
     lockstep: ClassVar[bool]
     # Whether all members have the same model after each round, and no other model ever leaves a
     # peer. A peer that was away then takes the model of one neighbour and never keeps its own, and
     # the run needs no merge.
-    is_all_or_nothing: ClassVar[bool]
+    is_all_or_nothing: ClassVar[bool] = False
     # The kinds of message that this exchange sends. `daemon.job.state.gate` allows only these, and
     # those that every job may send.
     allowed_messages: ClassVar[AllowedMessages]
-    epoch: int  # a digest of the participating peers, set by `before_training`
+    epoch = 0  # a digest of the participating peers, set by `before_training`
 
+    @abstractmethod
     def __init__(self, setup: Setup) -> None: ...
 
     @property
-    def planner(self) -> PlansTurns: ...
-
-    @property
+    @abstractmethod
     def lead(self) -> int:
         """How many rounds a neighbour may be ahead before this peer counts as left behind."""
+
+    @property
+    def turn(self) -> Turn:
+        """The current turn, which `before_training` has chosen."""
+        return UNPLANNED
+
+    @property
+    def warning(self) -> Message:
+        """Names the members that keep disturbing the plan."""
+        return NO_MESSAGE
+
+    # For an exchange that keeps one joint model, and brings peers to it by itself.
+
+    @property
+    def joint_partners(self) -> tuple[str, ...]:
+        """The members with which this peer makes the next joint model."""
+        return ()
+
+    @property
+    def is_turn_begun(self) -> bool:
+        """Whether a partner that has this peer's joint model has ended the next turn's steps."""
+        return False
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether this turn has no steps, and only mixes an exchange that this peer has missed."""
+        return False
+
+    @property
+    def catches_up(self) -> bool:
+        """Whether the exchange itself brings this peer to its partners' model and round."""
+        return False
+
+    @property
+    def follows_history(self) -> bool:
+        """Whether a history's joint model will replace any other model of this peer."""
+        return False
+
+    # Whose model this peer has to take.
+
+    def doubts(self, peer: str) -> bool:
+        """Whether the round that this neighbour reports is implausible. This peer then jumps to
+        that round only together with another neighbour's report."""
+        return False
 
     def peers_to_follow(self) -> tuple[str, ...]:
         """Return the neighbours whose model this peer has to take before its next round.
@@ -197,6 +186,7 @@ class Exchange(Protocol):
         that has other evidence of an outdated model, so the neighbours may even be in this peer's
         round. The exchange calls `LocalPeer.touch` when such peers appear, also in a pause and
         after the last round."""
+        return ()
 
     def on_not_given(self, peer: str) -> None:
         """Leave a peer out of `peers_to_follow` for a while, because it gave no usable model."""
@@ -211,30 +201,41 @@ class Exchange(Protocol):
         Before the first call, this peer has no model to give, and no `peers_to_follow`.
         """
 
+    @abstractmethod
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
         round."""
 
+    async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
+        """Return the message to send, from the learner's reply to the turn."""
+        return message
+
+    @abstractmethod
     def gathering(self, trained: Trained) -> AbstractAsyncContextManager[Gathered]:
         """Exchange this round's messages with the neighbours. Within the block, the caller lets the
         learner mix them, and calls `on_mixed`."""
 
+    @abstractmethod
     def on_mixed(self, trained: Trained, averaged: Averaged) -> None:
         """Take the result of the mixing."""
 
+    @abstractmethod
     async def finish_run(self) -> bool:
         """After the last round, complete what is open. Returns whether this changed the model."""
 
     # Changes at this peer, between two rounds.
 
+    @abstractmethod
     def on_model_replaced(self) -> None:
         """Discard this peer's earlier messages, because its model was replaced."""
 
+    @abstractmethod
     def on_rounds_skipped(self, rounds: int) -> None:
         """Called when this peer has jumped ahead by `rounds` rounds, and kept its own model."""
 
     # Messages and requests from neighbours, at any time.
 
+    @abstractmethod
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests, such as a round's message, or the model for a
         joining peer.
@@ -242,6 +243,7 @@ class Exchange(Protocol):
         If `want.ahead` is set, the request may wait until its blob exists. Raises FetchFailed.
         """
 
+    @abstractmethod
     def on_note(self, peer: str, note: Note) -> None:
         """Handle a neighbour's note about this run. Kinds of note that the exchange does not use
         are ignored.

@@ -141,7 +141,7 @@ class RoundCounter:
         return training.after_mean(
             [own_count, *(note.training for note in notes)],
             active=active,
-            span=self._exchange.planner.turn.span,
+            span=self._exchange.turn.span,
             round=trained.round,
         )
 

@@ -1,4 +1,4 @@
-"""Selects a job's exchange: sync gossip, async gossip or secure aggregation."""
+"""Selects a job's exchange: sync gossip, with or without a plan; async gossip; or secure sums."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import functools
 import pkgutil
 from typing import TYPE_CHECKING
 
+from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 
 if TYPE_CHECKING:
@@ -17,6 +18,7 @@ EXCHANGES = {
     "sync": "daemon.job.exchange.gossip.rounds:RoundExchange",
     "async": "daemon.job.exchange.async_gossip.rounds:AsyncExchange",
 }
+PLANNED_EXCHANGE = "daemon.job.exchange.plans.exchange:PlannedExchange"
 SECURE_EXCHANGE = "daemon.job.exchange.sums.exchange:SumExchange"
 
 _class_named = functools.cache(pkgutil.resolve_name)
@@ -24,8 +26,11 @@ _class_named = functools.cache(pkgutil.resolve_name)
 
 def exchange_of(job: Job) -> type[Exchange]:
     """Import and return the exchange class for a job."""
-    is_secure = job.privacy.secure_aggregation
-    exchange: type[Exchange] = _class_named(
-        SECURE_EXCHANGE if is_secure else EXCHANGES[job.training.mode]
-    )
+    if job.privacy.secure_aggregation:
+        name = SECURE_EXCHANGE
+    elif may_have_plan(job):
+        name = PLANNED_EXCHANGE
+    else:
+        name = EXCHANGES[job.training.mode]
+    exchange: type[Exchange] = _class_named(name)
     return exchange

@@ -109,11 +109,11 @@ class Rounds:
         bytes_before = self._counted_bytes or (local.bytes_sent, local.bytes_received)
         self._counted_bytes = bytes_before  # for the next result, if this round is discarded
 
-        have_peers_changed = await self._exchange.before_training(number)
-        planner = self._exchange.planner
-        number += planner.turn.span - 1  # from here on, the turn's last round
+        exchange = self._exchange
+        have_peers_changed = await exchange.before_training(number)
+        number += exchange.turn.span - 1  # from here on, the turn's last round
         rests = await self._ledger.rests(number, has_ended=bool(self._work.ended))
-        if planner.is_replaying:
+        if exchange.is_replaying:
             done = LocalDone(number, loss=None, steps=0, seconds=0.0, can_evaluate=False)
             message = None
             rests = True
@@ -121,9 +121,9 @@ class Rounds:
             done, message = await self._train(number, rests=rests, restart=have_peers_changed)
         # A cut-off peer repeats the same round number. Add the repeats, so that evaluations still
         # become due.
-        self._evaluator.begin(number + self._counter.repeats, done, span=planner.turn.span)
+        self._evaluator.begin(number + self._counter.repeats, done, span=exchange.turn.span)
 
-        partners = planner.joint_partners or self._counter.partners()
+        partners = exchange.joint_partners or self._counter.partners()
         is_cut_off = not self._counter.counts(partners)
         trained = Trained(
             round=number,
@@ -133,14 +133,14 @@ class Rounds:
             is_run_over=is_run_over,
             is_idle=not done.steps,
             damping=done.damping,
-            judged=self._evaluator.whom_to_judge(planner.joint_partners),
+            judged=self._evaluator.whom_to_judge(exchange.joint_partners),
         )
         averaged = await self._average(trained, rests=rests)
         del message, trained  # frees the message's memory before the evaluation
         number = averaged.mixed.round  # after a download, that of the other history
         for meter in self._meters:
             await meter.after_mixing(number)
-        if self._exchange.is_all_or_nothing and not averaged.gathered.counts:
+        if exchange.is_all_or_nothing and not averaged.gathered.counts:
             return None
         # With secure aggregation or slices, the partners are the members of the mean.
         partners = averaged.gathered.summed or partners
@@ -163,7 +163,7 @@ class Rounds:
         `restart` tells the algorithm that the participating peers have changed.
         """
         local = self._local
-        turn = self._exchange.planner.turn
+        turn = self._exchange.turn
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         command = RunLocal(
             number,
@@ -184,7 +184,7 @@ class Rounds:
             is_repeat = self._counter.repeats > 0
             local.contribution.on_steps(number, samples, span=turn.span, is_repeat=is_repeat)
             await self._ledger.on_steps()
-        vectors = await self._exchange.planner.encode(done, vectors)
+        vectors = await self._exchange.encode(done, vectors)
         return done, self._outgoing(vectors)
 
     async def finish(self) -> bool:

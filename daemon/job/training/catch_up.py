@@ -108,15 +108,15 @@ class CatchUp:
         was_cut_off = self._counter.repeats > 0  # it has repeated its round without partners
         if not (self._exchange.lockstep or was_cut_off):  # `lockstep` is false in async mode
             return ()
-        if trio.current_time() < self._retry_at or self._exchange.planner.catches_up:
+        if trio.current_time() < self._retry_at or self._exchange.catches_up:
             return ()
         # A neighbour may be up to `lead` rounds ahead before this peer has to follow it.
         peers = self._bootstrapper.peers_to_follow(
             self._local.train_state(), lead=self._exchange.lead
         )
-        # A single neighbour may report a false round. The planner `doubts` one that cannot be so
+        # A single neighbour may report a false round. The exchange `doubts` one that cannot be so
         # far ahead, for example because it has just mixed with this peer.
-        return () if len(peers) == 1 and self._exchange.planner.doubts(peers[0]) else peers
+        return () if len(peers) == 1 and self._exchange.doubts(peers[0]) else peers
 
     def goes_back(self, peers: tuple[str, ...]) -> bool:
         """Whether the `peers` to follow are at an earlier round, so that this peer's run has to

@@ -22,7 +22,6 @@ import math
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import ClassVar
 
 import trio
 
@@ -30,7 +29,7 @@ from daemon.job.exchange.async_gossip.idle_peers import AsyncLags
 from daemon.job.exchange.edges import ANSWER, ASK, Edges
 from daemon.job.exchange.gossip.rounds import MERGING
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Received
-from daemon.job.exchange.interface import Averaged, NoPlan, Setup, Trained
+from daemon.job.exchange.interface import Averaged, Exchange, Setup, Trained
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.outbox import UNFORGED, Outbox, Outgoing
 from daemon.job.state.gate import AllowedMessages
@@ -47,15 +46,11 @@ MIN_OPEN = 2
 MAX_OPEN = 64
 
 
-class AsyncExchange:
+class AsyncExchange(Exchange):
     """The `Exchange` of async jobs."""
 
-    planner = NoPlan()
-    lockstep: ClassVar[bool] = False
-    is_all_or_nothing: ClassVar[bool] = False
-    allowed_messages: ClassVar[AllowedMessages] = (
-        AllowedMessages((STREAM, MODEL, ASK), (Announce, Have)) + MERGING
-    )
+    lockstep = False
+    allowed_messages = AllowedMessages((STREAM, MODEL, ASK), (Announce, Have)) + MERGING
 
     def __init__(self, setup: Setup) -> None:
         local = setup.local
@@ -91,19 +86,11 @@ class AsyncExchange:
         self._receivers: Collection[str] = ()  # the neighbours that mix this peer's message
         self._round_s = 0.0  # the duration of the last round's training, or of its idle wait
         self._is_ending = False  # true from the last round on: no new exchange begins
-        self.epoch = 0  # a digest of the participating peers; 0 before the first round
 
     @property
     def lead(self) -> int:
         """How many rounds a peer that was cut off may be behind before it jumps ahead."""
         return tolerated_lead(self._local.overlay.graph.topology.period)
-
-    def peers_to_follow(self) -> tuple[str, ...]:
-        """Return none, because in gossip the round numbers alone show who is ahead."""
-        return ()
-
-    def on_not_given(self, peer: str) -> None:
-        """No-op: `peers_to_follow` is always empty."""
 
     # Messages and requests from neighbours.
 
@@ -135,9 +122,6 @@ class AsyncExchange:
         )
 
     # The steps of a round.
-
-    async def take_up_model(self) -> None:
-        """No-op: a model's origin matters only if all peers share one model."""
 
     async def before_training(self, number: int) -> bool:
         """Update `epoch`, and return whether it has changed since the last round."""

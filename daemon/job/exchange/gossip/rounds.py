@@ -26,7 +26,6 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import ClassVar
 
 import trio
 
@@ -34,31 +33,28 @@ from daemon.job.exchange.edges import ANSWER, ASK
 from daemon.job.exchange.gossip.copies import CHANGES, Copies
 from daemon.job.exchange.gossip.gathering import Gathering
 from daemon.job.exchange.gossip.idle_peers import is_complete, keep_pace
+from daemon.job.exchange.gossip.plan import NO_PLAN, GossipPlan
 from daemon.job.exchange.gossip.slow_connections import SlowConnections
 from daemon.job.exchange.gossip.slow_exchanges import SlowExchanges
 from daemon.job.exchange.gossip.whole_messages import WholeMessages
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Inbox, check_fit
-from daemon.job.exchange.interface import Averaged, Setup, Trained
+from daemon.job.exchange.interface import Averaged, Exchange, Setup, Trained
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.outbox import Outbox, Receivers
-from daemon.job.exchange.plans.line_rates import PROBE
-from daemon.job.exchange.plans.planner import Planner
-from daemon.job.exchange.sliced.transfers import is_sliced
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import (
     MIX,
     NOTHING,
     SLOW,
     Announce,
-    Conditions,
     Fetched,
     Have,
-    InHistory,
     MergeStep,
     Note,
     Passed,
     Receipt,
 )
+from daemon.job.state.neighbours import tolerated_lead
 from daemon.job.state.topics import MERGE
 from learner.job import damping
 from learner.job.forms import ChangesOfCopy, MixingRow, form_in, text_of
@@ -84,17 +80,15 @@ MAX_EXTRA_BYTES = 1 << 16
 MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=(MERGE.name,))
 
 
-class RoundExchange:
-    """The `Exchange` of sync jobs."""
+class RoundExchange(Exchange):
+    """The `Exchange` of sync jobs, in each turn that is not sliced."""
 
-    lockstep: ClassVar[bool] = True
-    is_all_or_nothing: ClassVar[bool] = False
-    # A job with a plan may also send those of `line_rates.PLANNING`.
-    allowed_messages: ClassVar[AllowedMessages] = (
+    lockstep = True
+    allowed_messages = (
         AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Receipt, Have)) + MERGING
     )
 
-    def __init__(self, setup: Setup) -> None:
+    def __init__(self, setup: Setup, plan: GossipPlan = NO_PLAN) -> None:
         local = setup.local
         run = setup.run
         job = setup.job
@@ -106,7 +100,7 @@ class RoundExchange:
         self._slow = SlowConnections()
         # The peers whose background exchanges were added before this round.
         self._exchanged: tuple[str, ...] = ()
-        self.epoch = 0
+        self._plan = plan
         # The last note of each kind that was sent to each neighbour, to be repeated on a new link.
         self._last_notes: defaultdict[str, dict[type, Announce | Passed]] = defaultdict(dict)
         # The last announcement, in its form for neighbours that are not partners, and the
@@ -124,7 +118,7 @@ class RoundExchange:
             refuse=local.trust.refuse,
             check=self._check_offer,
         )
-        self._gathering = Gathering(
+        self.waits = Gathering(
             local,
             self._inbox,
             self._slow,
@@ -144,12 +138,11 @@ class RoundExchange:
             if job.gossip.sends_changes
             else WholeMessages(configured, self._outbox)
         )
-        self.planner = Planner(setup, self._gathering)
         self._background = SlowExchanges(
             setup,
             inbox=self._inbox,
             slow=self._slow,
-            gathering=self._gathering,
+            gathering=self.waits,
             messages=self._messages,
             newest=self._newest,
         )
@@ -157,15 +150,9 @@ class RoundExchange:
 
     @property
     def lead(self) -> int:
-        """How many rounds neighbours may be apart."""
-        return self.planner.lead
-
-    def peers_to_follow(self) -> tuple[str, ...]:
-        """Return none, because in gossip the round numbers alone show who is ahead."""
-        return ()
-
-    def on_not_given(self, peer: str) -> None:
-        """No-op: `peers_to_follow` is always empty."""
+        """How many rounds neighbours may be apart. That is more than 1 if the graph changes from
+        round to round, and if round numbers jump by a span."""
+        return max(tolerated_lead(self._local.overlay.graph.topology.period), self._plan.lead)
 
     # Messages and requests from neighbours.
 
@@ -177,7 +164,7 @@ class RoundExchange:
                 self._background.speeds.on_announced(peer, note.line_s)
                 # Fetch only the message for this peer's next exchange. With a plan, that may be
                 # several rounds ahead.
-                if note.round == max(completed + 1, self.planner.exchange_round):
+                if note.round == max(completed + 1, self._plan.exchange_round):
                     self._pull(peer, note)
             case Passed():  # the neighbour did not mix this peer's message
                 # Mixing must be mutual, so do not mix its message either. Ignore notes about rounds
@@ -186,17 +173,11 @@ class RoundExchange:
                     self._inbox.give_up(peer, note.round)
             case Receipt():
                 self._on_receipt(peer, note.round)
-            case Conditions():
-                self.planner.on_conditions(peer, note)
-            case InHistory():
-                self.planner.on_history()
             case Have():
                 self._edges.on_have(peer, note)
 
     def on_linked(self, peer: str) -> None:
         """Repeat over a new link the notes that the neighbour may have missed."""
-        # The conditions come first, or the neighbour would conclude that this peer has no plan.
-        self.planner.on_linked(peer)
         for note in self._last_notes[peer].values():
             self._local.send(peer, note)
         if self._announced is not None and peer not in self._announced_to:
@@ -210,9 +191,8 @@ class RoundExchange:
         connection.
         """
         self._last_notes.pop(peer, None)
-        self._gathering.forget(peer)
+        self.waits.forget(peer)
         self._messages.forget(peer)
-        self.planner.rates.forget(peer)
         self.on_restarted(peer)
 
     def on_restarted(self, peer: str) -> None:
@@ -222,14 +202,9 @@ class RoundExchange:
         self._inbox.forget(peer)
         self._edges.forget(peer)
         self._messages.on_restarted(peer)
-        self.planner.forget(peer)
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
-        if want.stream.startswith(PROBE):  # data with which the neighbour measures its line
-            return self.planner.rates.provide(want.stream)
-        if is_sliced(want.stream):
-            return await self.planner.provide(peer, want)
         if want.stream in (ASK, ANSWER):  # a background exchange
             self._check_partner(peer, self._local.overlay.graph.learners())
             return await self._background.provide(peer, want.stream)
@@ -245,25 +220,27 @@ class RoundExchange:
 
     # The steps of a round.
 
-    async def take_up_model(self) -> None:
-        """An exchange that the loss of a script has interrupted is not taken up again."""
-        self.planner.on_interrupted()
-
     async def before_training(self, number: int) -> bool:
-        """Begin round `number`. Returns whether the participating peers have changed since the last
-        round. The messages of faster neighbours are fetched while this peer trains."""
-        await self.planner.begin(number)
-        number += self.planner.turn.span - 1  # an exchange has the number of its turn's last round
+        return await self.begin(number, fetches=True)
+
+    def lost_peers(self) -> list[str]:
+        """List the neighbours whose link was lost and has not come back. `begin` forgets them."""
+        unlinked = self._inbox.peers() - self._local.overlay.links.keys()
+        return [peer for peer in unlinked if self._local.view.state(peer) is None]
+
+    async def begin(self, number: int, *, fetches: bool) -> bool:
+        """Like `before_training`. If this peer `fetches`, the messages of faster neighbours travel
+        while it trains."""
+        number += self._plan.turn.span - 1  # an exchange has the number of its turn's last round
         self._exchanged = await self.add_completed()
         self._slow.retry(number)
         self._background.judge_own_line(number)
         view = self._local.view
-        for peer in self._inbox.peers() - self._local.overlay.links.keys():
-            if view.state(peer) is None:  # its link was lost and did not come back
-                self.on_lost(peer)
+        for peer in self.lost_peers():
+            self.on_lost(peer)
         # Delete the messages of rounds that were skipped.
         self._local.bytes_received += self._inbox.finish(number - 1)
-        if not self.planner.catches_up:  # in a history, no whole message will be mixed
+        if fetches:
             for peer in self._local.overlay.links:
                 if (note := view.announced(peer, number)) is not None:
                     self._pull(peer, note)
@@ -281,7 +258,6 @@ class RoundExchange:
         """Discard the earlier messages and the open exchanges."""
         self._outbox.on_model_replaced()
         self._messages.on_model_replaced()
-        self.planner.on_model_replaced()
         self._edges.on_model_replaced()
         self._lags.forget_messages()
 
@@ -289,18 +265,13 @@ class RoundExchange:
         """Withdraw the outdated messages. Skipped rounds do not count towards the next try of a
         slow connection.
         """
-        self._withdraw_messages()
+        self.withdraw_messages()
         self._slow.postpone(rounds)
-        self.planner.begin_anew()
 
     @asynccontextmanager
     async def gathering(self, trained: Trained) -> AsyncIterator[Gathered]:
-        """Exchange the round's messages, or its slices."""
-        if self.planner.sliced.is_in_use:
-            self._withdraw_messages()
-            yield self._with_slow(await self.planner.gather(trained))
-        else:
-            yield await self._gather(trained)
+        """Exchange the round's messages."""
+        yield await self._gather(trained)
 
     def on_mixed(self, trained: Trained, averaged: Averaged) -> None:
         """Keep what the next round needs of this one."""
@@ -311,21 +282,11 @@ class RoundExchange:
         for peer in gathered.summed:
             if peer not in self._slow:  # its next try, if there was one, has succeeded
                 self._slow.forget(peer)
-        self.planner.on_mixed(trained, averaged)
         if gathered.counts:  # a round that is repeated keeps the received messages
             self._local.bytes_received += self._inbox.finish(averaged.mixed.round)
 
-    def _with_slow(self, gathered: Gathered) -> Gathered:
-        """Add the neighbours that a sliced exchange has left out for their slow connections."""
-        left_out = self._local.overlay.links.keys() - gathered.summed
-        slow = tuple(sorted(filter(self._gathering.is_slow, left_out)))
-        partners = tuple(sorted({*gathered.partners, *slow}))
-        missing = len(partners) - len(gathered.summed) - len(slow)
-        return replace(gathered, partners=partners, missing=missing, slow=slow)
-
     async def _gather(self, trained: Trained) -> Gathered:
         number = trained.round
-        planner = self.planner
         assert trained.message is not None
         if not trained.is_idle:
             self._lags.on_steps(number)
@@ -347,20 +308,17 @@ class RoundExchange:
             damping=damping.agreed([self._damping, *dampings]),
             copies=self._messages.held,
             exchanged=self._exchanged,
-            waited_s=gathered.waited_s + planner.waited_s,
-            sits_out=planner.decision.sits_out,
-            plan=planner.metrics(),
+            sits_out=self._plan.decision.sits_out,
+            plan=self._plan.metrics(),
         )
         if trained.is_cut_off:
-            self._withdraw_messages()  # no neighbour gets the message of this round
-        if planner.turn.is_planned:
-            for peer, message in gathered.received.items():
-                if (transfer := self._inbox.transfer(peer)) is not None:
-                    seconds = transfer.duration_s(trio.current_time())
-                    planner.rates.add(peer, len(message.vectors), seconds)
-            sizes = [len(message.vectors) for message in gathered.received.values()]
-            planner.smallest_bytes = min(len(trained.message.message), *sizes) if sizes else 0
+            self.withdraw_messages()  # no neighbour gets the message of this round
         return gathered
+
+    def transfer_s(self, peer: str) -> float | None:
+        """Return how long a neighbour's newest message has travelled, if one has."""
+        transfer = self._inbox.transfer(peer)
+        return None if transfer is None else transfer.duration_s(trio.current_time())
 
     async def add_completed(self) -> tuple[str, ...]:
         """Add the completed background exchanges to the model, and return their peers."""
@@ -369,12 +327,23 @@ class RoundExchange:
     async def finish_run(self) -> bool:
         """Wait for the open background exchanges. Returns whether any was added to the model."""
         self._inbox.close()
-        self.planner.on_interrupted(is_over=True)
         completed = self._local.progress.position.round
         if completed < self._job.training.rounds:  # neighbours may have begun another round
             for peer in self._local.overlay.links:
                 self._send_note(peer, Passed(self._run, completed + 1, slow=False))
         return bool(await self._background.add(await self._edges.finish()))
+
+    def withdraw_messages(self) -> None:
+        """Mark this peer's last message as outdated, although the model stays.
+
+        Open background exchanges go on. With copies they end, because a copy needs the changes of
+        all later rounds.
+        """
+        if not self._job.gossip.sends_changes:
+            self._outbox.on_model_replaced()
+            self._lags.forget_messages()
+        else:
+            self.on_model_replaced()
 
     # Internals.
 
@@ -388,20 +357,8 @@ class RoundExchange:
         """Free a message that all its receivers have, unless a neighbour on a slow connection may
         ask for it."""
         is_delivered = self._receivers.confirm(peer, number)
-        if is_delivered and not any(map(self._gathering.is_slow, self._local.overlay.links)):
+        if is_delivered and not any(map(self.waits.is_slow, self._local.overlay.links)):
             self._outbox.on_delivered(number)
-
-    def _withdraw_messages(self) -> None:
-        """Mark this peer's last message as outdated, although the model stays.
-
-        Open background exchanges go on. With copies they end, because a copy needs the changes of
-        all later rounds.
-        """
-        if not self._job.gossip.sends_changes:
-            self._outbox.on_model_replaced()
-            self._lags.forget_messages()
-        else:
-            self.on_model_replaced()
 
     async def _exchange(self, number: int, local_s: float) -> Gathered:
         """Announce this peer's message and gather the others'. `local_s` is the duration of the
@@ -416,11 +373,9 @@ class RoundExchange:
         began = trio.current_time()
         view = self._local.view
         early_s = view.early_s(partners, number, began)
-        await self._messages.prepare(
-            [peer for peer in receivers if not self._gathering.is_slow(peer)]
-        )
+        await self._messages.prepare([peer for peer in receivers if not self.waits.is_slow(peer)])
         await self._background.begin(partners)  # opens exchanges with the slow partners
-        received = await self._gathering.gather(number, partners, local_s)
+        received = await self.waits.gather(number, partners, local_s)
         self._send_receipts(number, received)
         # If this peer's line is slow, `keep_pace` may prolong the round, so that the run does not
         # end before any background exchange is complete.
@@ -429,12 +384,10 @@ class RoundExchange:
         # cannot along one-way edges, whose senders do not hear that a line is slow. Nor can they in
         # a job with a plan, which waits for each line.
         is_two_way = partners == receivers
-        has_plan = self._gathering.waits_for_all is not None
+        has_plan = self.waits.waits_for_all is not None
         if is_two_way and not has_plan:
             self._background.measure(local_s)
-        slow = tuple(
-            peer for peer in partners if self._gathering.is_slow(peer) and peer not in received
-        )
+        slow = tuple(peer for peer in partners if self.waits.is_slow(peer) and peer not in received)
         notes = {peer: view.announced(peer, number) for peer in received}
         if weighs_by_records:
             around = {peer: note.around if note else 0.0 for peer, note in notes.items()}
@@ -464,7 +417,7 @@ class RoundExchange:
 
     def _newest(self, peer: str) -> Blob | None:
         """Return this peer's last message for a background exchange; None if it is compressed."""
-        is_compressed = isinstance(self.planner.decision.form, ChangesOfCopy)
+        is_compressed = isinstance(self._plan.decision.form, ChangesOfCopy)
         return None if is_compressed else self._messages.newest(peer)
 
     def _check_offer(self, stream: str, offer: Offer) -> None:
@@ -474,7 +427,7 @@ class RoundExchange:
         limit passes, and `_must_ignore` later checks the size of a whole message.
         """
         max_bytes = self._configured.message_bytes + MAX_EXTRA_BYTES
-        if self.planner.may_compress and offer.size_bytes <= max_bytes:
+        if self._plan.may_compress and offer.size_bytes <= max_bytes:
             check_fit(offer, self._configured.layout, offer.size_bytes)
         else:
             self._messages.check(stream, offer)
@@ -483,7 +436,7 @@ class RoundExchange:
         """Request the next round's messages already, if they are small (see EARLY_BYTES)."""
         # This needs a next turn of one round: a link serves two requests of one stream at a time
         # only if they are for successive rounds.
-        is_next = number < self._job.training.rounds and self.planner.decision.next_turn.span == 1
+        is_next = number < self._job.training.rounds and self._plan.decision.next_turn.span == 1
         if is_next and self._configured.message_bytes <= EARLY_BYTES:
             self._ask(number + 1, mixing=partners)
 
@@ -493,7 +446,7 @@ class RoundExchange:
         notes = {peer: local.view.announced(peer, number) for peer in row.weights}
         return self._lags.weigh(
             number,
-            self.planner.decision.row(self._job, row),
+            self._plan.decision.row(self._job, row),
             {peer: note.lag if note else 0 for peer, note in notes.items()},
             message=message,
             period=local.overlay.graph.topology.period,
@@ -524,7 +477,7 @@ class RoundExchange:
             for peer, notes in self._last_notes.items()
             if isinstance(note := notes.get(Announce), Announce) and note.pair == NOTHING
         ]
-        if self.planner.decision.sits_out:
+        if self._plan.decision.sits_out:
             return {}, (), ()
         return (
             row,
@@ -555,7 +508,7 @@ class RoundExchange:
                 around=around,
                 line_s=line_s,
                 lag=lag,
-                form=text_of(self.planner.decision.form),
+                form=text_of(self._plan.decision.form),
                 change_damping=self._damping,
                 training=self._local.progress.position.training,
             )
@@ -597,7 +550,7 @@ class RoundExchange:
             )
             if stream is None or self._inbox.has_asked(peer, number, stream):
                 continue
-            if self._gathering.is_slow(peer):
+            if self.waits.is_slow(peer):
                 continue
             if view.may_announce(peer, self._run, number) or view.offers(peer, number):
                 self._inbox.ask(peer, number, stream)
@@ -609,12 +562,12 @@ class RoundExchange:
         if self._configured.keeps_sum and view.epoch(peer, number) not in (None, self.epoch):
             return True
         if (note := view.announced(peer, number)) is None:
-            return self.planner.is_ahead(peer)
+            return self._plan.is_ahead(peer)
         form = form_in(note.form)
-        if not self.planner.decision.can_mix(peer, form):
+        if not self._plan.decision.can_mix(peer, form):
             return True
         # If a message may be compressed, `_check_offer` cannot check the size of a whole one.
-        message = self._inbox.got(peer, number) if self.planner.may_compress else None
+        message = self._inbox.got(peer, number) if self._plan.may_compress else None
         if message is None or isinstance(form, ChangesOfCopy):
             return False
         return len(message.vectors) != self._configured.message_bytes

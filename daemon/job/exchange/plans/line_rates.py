@@ -26,16 +26,11 @@ from statistics import median
 import trio
 
 from daemon.job.exchange.inbox import NEWEST
-from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.group import Group
-from daemon.job.state.messages import Conditions, InHistory
-from learner.slices.events import RESULT, STATE
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer
 
 PROBE = "probe"  # a probe is requested under the stream name "probe SIZE", with its size in bytes
-# The streams and notes that may leave this peer only in a job with a plan.
-PLANNING = AllowedMessages(streams=(PROBE, RESULT, STATE), notes=(Conditions, InHistory))
 KEPT = 3  # the number of transfers whose median is the rate
 # The first probe has FIRST_PROBE_BYTES. Each further probe is GROWTH times as large, until a probe
 # takes at least PROBE_S, which is long enough to tell the rate. A probe is given up after

@@ -26,11 +26,17 @@ class OwnTimes:
         self._whole_work = WorkTime()
         self._turns: deque[Witness] = deque(maxlen=KEPT)
         self._speeds: deque[float] = deque(maxlen=KEPT)
+        self.turn_began = 0.0
+        self.follows_plan = False  # whether the learner can take turns with a span and an overlap
 
     @property
     def speed(self) -> float:
         """As in `learner.slices.history.Report`."""
         return median_high(self._speeds or [0.0])
+
+    def begin_turn(self, now: float) -> None:
+        """Start the clock of a turn, before its links and steps."""
+        self.turn_began = now
 
     def on_sliced(self, *, bits: float, waited_s: float) -> None:
         """Record a sliced exchange, in which no member has sent fewer than `bits`."""
@@ -39,6 +45,7 @@ class OwnTimes:
     def on_steps(self, done: LocalDone, span: int) -> None:
         """Record the steps of a turn with `span` rounds. Forget them all if the script has
         ended."""
+        self.follows_plan = done.follows_plan
         if done.steps:
             self._steps_s.append((done.step_s * done.steps or done.seconds) / span)
         elif done.ended:
@@ -65,6 +72,10 @@ class OwnTimes:
             max([turn_s, *self._steps_s, *(turn.max_s for turn in self._turns)]),
             min((turn.min_rate for turn in self._turns), default=0.0),
         )
+
+    def witness_at(self, now: float) -> Witness:
+        """Like `witness`, for the turn of `begin_turn`."""
+        return self.witness(now - self.turn_began)
 
     def within(self, witness: Witness) -> Owner:
         """Return the times for the plan, with the work times capped by `witness`. A work time may

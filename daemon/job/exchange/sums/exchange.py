@@ -19,12 +19,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import ClassVar, TypeVar
+from typing import TypeVar
 
 import trio
 
 from daemon.job.exchange.inbox import MODEL, Gathered
-from daemon.job.exchange.interface import Averaged, Setup, Trained
+from daemon.job.exchange.interface import Averaged, Exchange, Setup, Trained
 from daemon.job.exchange.outbox import Outbox
 from daemon.job.exchange.sums import events
 from daemon.job.exchange.sums.driver import Driver
@@ -38,6 +38,7 @@ from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 from daemon.storage.store import StoreFailed
 from learner.job import damping
 from learner.job.forms import MixingRow
+from learner.job.plans import Turn
 from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.job.sizes import weighs_records
 from learner.protocol import sums as commands
@@ -61,19 +62,17 @@ FIRST_DELAY_S = 0.5
 MAX_DELAY_S = 60.0
 
 
-class SumExchange:
+class SumExchange(Exchange):
     """The `Exchange` of jobs with `privacy.secure_aggregation`.
 
     The training loop calls `take_up_model` whenever the learner gets a model from outside of a
     round. Each round calls `before_training`, trains, and calls `average`. `finish_run` comes last.
     """
 
-    lockstep: ClassVar[bool] = True  # all members train the same round, and wait for each other
-    is_all_or_nothing: ClassVar[bool] = True  # all members have the same model after each round
+    lockstep = True  # all members train the same round, and wait for each other
+    is_all_or_nothing = True  # all members have the same model after each round
     # The only streams and notes that this exchange may send.
-    allowed_messages: ClassVar[AllowedMessages] = AllowedMessages(
-        (SHARE, SLICE, MODEL), (GroupTerms, SumState)
-    )
+    allowed_messages = AllowedMessages((SHARE, SLICE, MODEL), (GroupTerms, SumState))
     lead = 0  # how many rounds a partner may be ahead: none, because it would have another model
 
     def __init__(self, setup: Setup) -> None:
@@ -81,7 +80,7 @@ class SumExchange:
         self._local = setup.local
         self._job = setup.job
         self._driver = Driver(setup.local, run=setup.run, job=setup.job)
-        self.planner = SumPlanner(setup)
+        self._planner = SumPlanner(setup)
         self._reporter = SumReporter(setup.local, setup.run)
         # What other members can fetch: the shares and the slice, and the joint model.
         self._served = Served()
@@ -98,6 +97,10 @@ class SumExchange:
             with suppress(StoreFailed):
                 setup.local.approvals.keep_group(())
         setup.nursery.start_soon(self._driver.run)
+
+    @property
+    def turn(self) -> Turn:
+        return self._planner.turn
 
     # The joint model.
 
@@ -164,7 +167,7 @@ class SumExchange:
             self._local.send_state()
         self._driver.has_rounds = True
         self._driver.follow()
-        self.planner.begin(number, self._driver.agreement.span)
+        self._planner.begin(number, self._driver.agreement.span)
         return False
 
     @asynccontextmanager
@@ -245,9 +248,9 @@ class SumExchange:
             round(trained.damping, 2),
             tensor_exponents=offered.tensor_exponents,
         )
-        self.planner.on_steps(trained.local_s, is_idle=trained.is_idle)
-        ready = self.planner.with_times(ready, offered.max_span)
-        span = self.planner.turn.span
+        self._planner.on_steps(trained.local_s, is_idle=trained.is_idle)
+        ready = self._planner.with_times(ready, offered.max_span)
+        span = self._planner.turn.span
         joint = Joint(trained.round - span, local.progress.position.earlier, offered.digest)
         self._reporter.sums.repeats = offered.repeats
         self._driver.follow()
@@ -307,7 +310,7 @@ class SumExchange:
             return problem
         opening = commands.OpenSum(number)
         opened, _ = await self._call(opening, commands.SumOpened, incoming.take(SLICE))
-        self.planner.on_sum(trio.current_time() - masked_at)
+        self._planner.on_sum(trio.current_time() - masked_at)
         return opened.problem
 
     def _close_approval(self, mask: MaskForGroup, *, repeats: bool) -> str:
@@ -349,7 +352,7 @@ class SumExchange:
             idle_s=self._reporter.idle_s,
             early_s=driver.times.early_s(began),
             summed=others,
-            plan=self.planner.metrics(incoming.slowest()),
+            plan=self._planner.metrics(incoming.slowest()),
             damping=damping.agreed(ready.damping for ready in mask.members.values()),
         )
         self._local.progress.waits.add_wait(
@@ -368,7 +371,7 @@ class SumExchange:
         others = tuple(peer for peer in mask.members if peer != self._local.overlay.my_id)
         self.on_model_replaced()
         joint = await self._describe(trained.round)
-        driver.handle(events.Summed(joint, self.planner.span_after(mask.members.values())))
+        driver.handle(events.Summed(joint, self._planner.span_after(mask.members.values())))
         driver.follow()
         self._last_mask = mask
         self._delay_s = 0.0

@@ -23,7 +23,7 @@ from statistics import median_low
 
 import msgspec
 
-from daemon.job.exchange.interface import NoPlan, Setup
+from daemon.job.exchange.interface import Setup
 from daemon.job.state.sum_notes import MAX_TIME_S, Ready
 from gossipd.api.metrics import ExchangePlan
 from learner.job.planning import Owner, plan_exchange
@@ -32,14 +32,15 @@ from learner.job.plans import UNPLANNED, Turn, max_span, workload_of
 KEPT = 3  # the median of so many times counts, so a single slow turn does not change the plan
 
 
-class SumPlanner(NoPlan):
-    """The turns of one run. Their messages are sent as they are."""
+class SumPlanner:
+    """The turns of one run."""
 
     def __init__(self, setup: Setup) -> None:
         configured = setup.configured
         workload = workload_of(setup.job, configured.fragment_values, configured.message_bytes)
         self._workload = replace(workload, can_compress=False)
         self._setup = setup
+        self.turn = UNPLANNED
         self._steps_s: deque[float] = deque(maxlen=KEPT)  # of one round
         self._sums_s: deque[float] = deque(maxlen=KEPT)
 

@@ -8,7 +8,7 @@ import torch
 import trio
 
 from daemon.job.exchange.inbox import Gathered, Received
-from daemon.job.exchange.interface import NoPlan
+from daemon.job.exchange.interface import Exchange
 from daemon.job.round.modes import EXCHANGES
 from daemon.job.state.gate import AllowedMessages
 from learner.job.forms import MixingRow
@@ -16,20 +16,17 @@ from learner.job.settings import Algorithm, Gossip
 from overlay.transfer.data_link import Blob, FetchFailed
 
 
-class AllReduce:
+class AllReduce(Exchange):
     """Member j averages slice j of all messages (reduce-scatter), then all members fetch the
     averaged slices (all-gather). It handles no failures."""
 
-    lockstep, is_all_or_nothing, lead, epoch = True, False, 1, 1
-    planner = NoPlan()
+    lockstep = True
+    lead = 1
     allowed_messages = AllowedMessages(streams=("share", "slice"))
 
     def __init__(self, setup):
         self.local, self.run = setup.local, setup.run
         self.offered, self.is_offered = {}, defaultdict(trio.Event)
-
-    def peers_to_follow(self):
-        return ()
 
     async def before_training(self, number):
         self.local.send_state()
@@ -71,8 +68,7 @@ class AllReduce:
     def ignore(self, *event):
         pass
 
-    on_note = on_linked = on_lost = on_restarted = on_model_replaced = on_rounds_skipped = ignore
-    on_mixed = ignore
+    on_note = on_mixed = on_model_replaced = on_rounds_skipped = ignore
 
 
 def as_tensor(data):

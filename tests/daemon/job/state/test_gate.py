@@ -11,7 +11,7 @@ import trio
 import daemon
 from daemon.job.exchange.async_gossip.rounds import AsyncExchange
 from daemon.job.exchange.gossip.rounds import RoundExchange
-from daemon.job.exchange.plans.line_rates import PLANNING
+from daemon.job.exchange.plans.exchange import PlannedExchange
 from daemon.job.exchange.sums.exchange import SumExchange
 from daemon.job.state import messages, topics
 from daemon.job.state.gate import ANY_JOB, AllowedMessages, Gate
@@ -24,7 +24,7 @@ from tests.daemon.job.training.test_joint_model import members, secure
 DECLARED = (
     ANY_JOB
     + RoundExchange.allowed_messages
-    + PLANNING
+    + PlannedExchange.allowed_messages
     + AsyncExchange.allowed_messages
     + SumExchange.allowed_messages
     + OF_TOTALS

@@ -1,4 +1,4 @@
-"""Keeps the partners' `Conditions`, and ignores those whose round is impossible.
+"""Keeps the members' `Conditions`, and ignores those whose round is impossible. No I/O.
 
 A note's `round` is the last round of its sender's turn, which is also the number of the exchange.
 """
@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterable, Mapping
 from itertools import combinations
 from typing import TypeVar
 
-from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Conditions
 from learner.job.member_state import MemberState, Witness
 from learner.job.planning import Owner
@@ -19,51 +18,45 @@ from overlay.identity.ids import short
 T = TypeVar("T")
 
 
-class PartnerNotes:
+class Notes:
     """The notes of one run."""
 
-    def __init__(self, local: LocalPeer, *, run: str, rounds: int) -> None:
-        """Begin with the notes that have arrived while this peer's learner started."""
-        self._local = local
-        self._run = run
+    def __init__(self, *, rounds: int) -> None:
         self._rounds = rounds
-        self.newest: dict[str, Conditions] = {}
+        self.own: Conditions | None = None  # as they were sent last
+        self.newest: dict[str, Conditions] = {}  # by neighbour
         self.impossible: set[str] = set()  # the senders whose newest note has an impossible round
         # Notes whose senders have sent one for a later exchange. They still count for their own.
         self._earlier: dict[str, Conditions] = {}
         # The members that are known to use a plan: they have sent a note since their last restart.
         self.with_plan: set[str] = set()
-        self.add_missed(local.view.states())
 
-    def add_missed(self, peers: Iterable[str]) -> None:
-        """Take the notes that only the view has got, as while their senders were blocked."""
-        for peer in peers:
-            note = None if self.has_heard(peer) else self._local.view.conditions(peer)
-            if note and note.run == self._run and self._is_possible(peer, note):
-                self.newest[peer] = note
-                self.with_plan.add(peer)
+    def add_missed(self, peer: str, note: Conditions, *, completed: int) -> None:
+        """Like `add`, for a note that has arrived earlier. It replaces none, and blames no peer."""
+        if not self.has_heard(peer) and self._is_possible(note, completed):
+            self.newest[peer] = note
+            self.with_plan.add(peer)
 
     def has_heard(self, peer: str) -> bool:
         """Whether a neighbour has sent any note over its present link."""
         return peer in self.newest or peer in self.impossible
 
-    def add(self, peer: str, note: Conditions) -> None:
-        """Keep a neighbour's newest note."""
+    def add(self, peer: str, note: Conditions, *, completed: int) -> None:
+        """Keep the newest note of a neighbour that is known to have `completed` rounds."""
         self.with_plan.add(peer)
         if peer in self.newest and self.newest[peer].round < note.round:
             self._earlier[peer] = self.newest[peer]
-        if self._is_possible(peer, note):
+        if self._is_possible(note, completed):
             self.impossible.discard(peer)
             self.newest[peer] = note
         else:
             self.impossible.add(peer)
             self.newest.pop(peer, None)
 
-    def _is_possible(self, peer: str, note: Conditions) -> bool:
+    def _is_possible(self, note: Conditions, completed: int) -> bool:
         """Whether the note's exchange is at most one turn after its sender's completed rounds."""
         # The view may be one round behind, because it takes an announced round as completed only
         # when the next one is announced. Hence the + 1.
-        completed = self._local.view.round_of(peer)
         return completed <= note.round <= min(self._rounds, completed + 1 + note.span)
 
     def forget(self, peer: str) -> None:
@@ -79,12 +72,16 @@ class PartnerNotes:
         """Return the number of a neighbour's next exchange; 0 if that is not known."""
         return self.newest[peer].round if peer in self.newest else 0
 
+    def lacks_kernels(self, peer: str) -> bool:
+        """Whether a neighbour has said that it cannot compress."""
+        return peer in self.newest and self.newest[peer].lacks_kernels
+
     def of_exchange(self, number: int) -> dict[str, Conditions]:
-        """Return all notes for an exchange, except those of members that this peer ignores."""
+        """Return all notes for an exchange."""
         return {
             peer: note
             for peer, note in (*self._earlier.items(), *self.newest.items())
-            if note.round == number and not self._local.ignores(peer)
+            if note.round == number
         }
 
     def most_common(self, partners: Iterable[str], *, from_round: int) -> Conditions | None:
