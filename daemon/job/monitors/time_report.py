@@ -144,7 +144,7 @@ class TimeReport:
     def _transfer_remedy(self) -> str:
         job = self._job
         local = self._local
-        if self._use.trouble:  # a warning of the exchange (`daemon.job.exchange.plans.troubles`)
+        if self._use.trouble:  # a warning of the exchange (`measurements.troubles`)
             return self._use.trouble
         if obstacle := why_no_plan(job):
             remedy = f"{self._submit_with(self._longer_rounds())} ({obstacle} allows no plan)"

@@ -15,8 +15,8 @@ import trio
 
 from daemon.job.exchange.gossip.gathering import CHECK_S, Gathering
 from daemon.job.exchange.interface import Setup
-from daemon.job.exchange.plans.line_rates import LineRates
-from daemon.job.exchange.plans.own_times import OwnTimes
+from daemon.job.exchange.measurements.line_rates import LineRates
+from daemon.job.exchange.measurements.own_times import OwnTimes
 from daemon.job.exchange.plans.partners import Partners
 from daemon.job.exchange.plans.planner import Kernels, Planner, Reference
 from daemon.job.exchange.sliced.exchange import SlicedExchange

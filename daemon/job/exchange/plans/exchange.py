@@ -18,11 +18,12 @@ import trio
 from daemon.job.exchange.gossip.rounds import RoundExchange
 from daemon.job.exchange.inbox import Gathered
 from daemon.job.exchange.interface import Averaged, Exchange, Setup, Trained
+from daemon.job.exchange.measurements.line_rates import PROBE, LineRates
+from daemon.job.exchange.measurements.own_times import OwnTimes
+from daemon.job.exchange.measurements.troubles import Troubles
 from daemon.job.exchange.plans.conditions import ConditionsExchange
-from daemon.job.exchange.plans.line_rates import PROBE, LineRates
 from daemon.job.exchange.plans.links_to_all import await_first_links, choose_graph, link_with_all
 from daemon.job.exchange.plans.notes import state_in, unlinked_pairs
-from daemon.job.exchange.plans.own_times import OwnTimes
 from daemon.job.exchange.plans.partners import Partners
 from daemon.job.exchange.plans.planner import (
     Gossip,
@@ -32,7 +33,6 @@ from daemon.job.exchange.plans.planner import (
     Situation,
     Slices,
 )
-from daemon.job.exchange.plans.troubles import Troubles
 from daemon.job.exchange.sliced.exchange import SlicedExchange
 from daemon.job.exchange.sliced.transfers import is_sliced
 from daemon.job.processes.learner_process import LearnerFailed

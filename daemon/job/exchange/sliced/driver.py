@@ -16,7 +16,7 @@ import trio
 
 from daemon.job.exchange.gossip.gathering import CHECK_S, Gathering
 from daemon.job.exchange.interface import Setup
-from daemon.job.exchange.plans.line_rates import LineRates
+from daemon.job.exchange.measurements.line_rates import LineRates
 from daemon.job.exchange.sliced.transfers import Transfers
 from daemon.job.life import State
 from daemon.job.state.messages import InHistory, TrainState

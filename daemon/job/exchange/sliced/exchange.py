@@ -17,9 +17,9 @@ import trio
 from daemon.job.exchange.gossip.gathering import Gathering as GossipGathering
 from daemon.job.exchange.inbox import STREAM, Gathered, GatheredEntry
 from daemon.job.exchange.interface import Averaged, Exchange, Setup, Trained
-from daemon.job.exchange.plans.line_rates import LineRates
-from daemon.job.exchange.plans.own_times import OwnTimes
-from daemon.job.exchange.plans.troubles import Troubles
+from daemon.job.exchange.measurements.line_rates import LineRates
+from daemon.job.exchange.measurements.own_times import OwnTimes
+from daemon.job.exchange.measurements.troubles import Troubles
 from daemon.job.exchange.sliced.driver import Driver
 from daemon.job.exchange.sliced.work import Measured, Worker
 from daemon.job.state.gate import AllowedMessages

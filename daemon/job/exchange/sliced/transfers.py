@@ -27,7 +27,7 @@ from daemon.job.exchange.downloads import SILENT_DONOR_S
 from daemon.job.exchange.gossip.gathering import CHECK_S, Gathering
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, STREAM, Unfit
 from daemon.job.exchange.interface import Setup
-from daemon.job.exchange.plans.line_rates import LineRates
+from daemon.job.exchange.measurements.line_rates import LineRates
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed, run_in
 from daemon.job.state import waiting
 from daemon.job.state.trust import LAYOUT, SIZE

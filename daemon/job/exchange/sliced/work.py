@@ -9,8 +9,8 @@ import trio
 from msgspec.structs import replace as replace_fields
 
 from daemon.job.exchange.interface import Setup
-from daemon.job.exchange.plans.line_rates import LineRates
-from daemon.job.exchange.plans.own_times import OwnTimes
+from daemon.job.exchange.measurements.line_rates import LineRates
+from daemon.job.exchange.measurements.own_times import OwnTimes
 from daemon.job.exchange.sliced.driver import Driver
 from daemon.job.life import Activity, State
 from daemon.job.processes.learner_process import LearnerFailed

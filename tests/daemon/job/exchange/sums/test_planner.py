@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import gossipd
-from daemon.job.exchange.plans.line_rates import PROBE
+from daemon.job.exchange.measurements.line_rates import PROBE
 from daemon.job.exchange.sums.exchange import SumExchange
 from learner.job.plans import max_span
 from learner.job.reading import job_from_table

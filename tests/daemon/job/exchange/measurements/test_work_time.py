@@ -1,6 +1,6 @@
 """The measured times of encoding and mixing."""
 
-from daemon.job.exchange.plans.work_time import WorkTime
+from daemon.job.exchange.measurements.work_time import WorkTime
 
 
 def test_one_hiccup_does_not_count():

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections import deque
 from statistics import median_high, median_low
 
-from daemon.job.exchange.plans.line_rates import KEPT, SHORTEST_S
-from daemon.job.exchange.plans.work_time import WorkTime
+from daemon.job.exchange.measurements.line_rates import KEPT, SHORTEST_S
+from daemon.job.exchange.measurements.work_time import WorkTime
 from learner.job.member_state import Witness
 from learner.job.planning import Owner
 from learner.protocol.messages import LocalDone

@@ -13,7 +13,14 @@ from daemon.job.exchange.interface import Setup
 from daemon.job.state.messages import MIX, SLOW, Announce, Have, TrainState
 from learner.job.settings import Gossip, Job, Robust
 from learner.protocol.messages import Met
-from tests.daemon.job.exchange.test_rounds import LAYOUT, PEERS, RUN, VALUES, Local, gathered_in
+from tests.daemon.job.exchange.gossip.test_rounds import (
+    LAYOUT,
+    PEERS,
+    RUN,
+    VALUES,
+    Local,
+    gathered_in,
+)
 
 FAST_S, SLOW_S = 1.0, 10.0
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import deque
 from statistics import median_low
 
-from daemon.job.exchange.plans.line_rates import KEPT
+from daemon.job.exchange.measurements.line_rates import KEPT
 
 # The number of exchanges after which unused times expire for the first time. A guess: a run of
 # 1,000 exchanges then has at most five tries.

@@ -2,7 +2,7 @@
 
 import pytest
 
-from daemon.job.exchange.plans.line_rates import FIRST_PROBE_BYTES, LineRates
+from daemon.job.exchange.measurements.line_rates import FIRST_PROBE_BYTES, LineRates
 
 WHOLE_BYTES = 130_000
 RATE = 100_000

@@ -1,0 +1,1 @@
+"""What the exchanges of a plan measure: the lines' rates, the own times, and who disturbs them."""
