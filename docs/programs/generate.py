@@ -118,9 +118,7 @@ def _combinations() -> str:
     parts = [
         "# What goes together", NOTE,
         "A number is the reason below the table for which a job is refused. `sparse` goes with"
-        " what `topk` goes with. Peers that speak"
-        " protocol version 12 know fewer combinations; a job that they would refuse is not"
-        " submitted.",
+        " what `topk` goes with.",
         table(("algorithm", *FEATURES), rows),
         "\n".join(f"{number}. {reason}" for reason, number in reasons.items()),
     ]  # fmt: skip

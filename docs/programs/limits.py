@@ -152,8 +152,6 @@ at most {local_peer.MAX_GATHER_S:g} s for each step |
 about 200; 36 if all link with each other \
 (computed from its connections) | calls go to the next relay or fail, and `doctor` reports missing \
 links; raise `--connections` |
-| members with gossipd 0.3.0 or earlier | about 4,000 notices (not measured) | \
-such a member sends all notices over each new link at once, which ends the link; upgrade it |
 
 ## The control API
 
