@@ -12,8 +12,7 @@ Rules kept here:
 - a job that is not known yet is kept only if its leader may submit jobs;
 - new `Terms` for an added job begin a new `LocalJob`, which goes on from the checkpoint;
 - an added job outlives its leader: if the leader is revoked, the job stays at the peers that have
-  it, but is not passed on;
-- peers before protocol version 17 know the first job only.
+  it, but is not passed on.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ from daemon.job.posting.participation import JobEntry, Participation
 from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.local_peer import LocalPeer, ReservedSteps
-from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobRequest, JobState
+from daemon.job.state.messages import NOTES, InJob, JobOffer, JobRequest, JobState
 from daemon.job.state.timeline import Timeline
 from daemon.job.training.places import Places
 from daemon.member_names import MemberNames
@@ -149,11 +148,9 @@ class Catalogue:
             self.bases,
             self._download_locks,
             make_extension=self._application.extend,
-            protocols=self._live_protocols,
-            older=lambda: self.versions.older,
         )
         self.notices = self.first.notices
-        self.versions = MemberVersions(self._local, self.notices, self._touch)
+        self.versions = MemberVersions(self._local, self.notices)
         self.name_of = self._local.name_of
         self.news = self._local.news
         partners = Partners(overlay, self._local, self.notices)
@@ -268,19 +265,9 @@ class Catalogue:
             self.bases,
             self._download_locks,
             make_extension=self._application.extend,
-            protocols=self._live_protocols,
-            older=lambda: self.versions.older,
             first=self._local,
         )
         return _Added(local_job, peer, terms)
-
-    def _live_protocols(self) -> dict[str, int]:
-        overlay = self._local.overlay
-        return {
-            peer: version
-            for peer, version in self.versions.protocols().items()
-            if peer in overlay.links or overlay.members.is_live(peer)
-        }
 
     def _touch(self) -> None:
         """Wake the waiting tasks of all jobs, so that they check their conditions again."""
@@ -466,11 +453,10 @@ class Catalogue:
         """Tell all jobs that a link to a neighbour has come up."""
         self.first.dispatcher.linked(peer)
         self.averages.follow_links(peer)
-        if self._overlay.version_of(peer) >= JOBS_SINCE:
-            for added in self._added.values():
-                if added.job.posted is not None:
-                    added.job.dispatcher.linked(peer)
-                    added.met.add(peer)
+        for added in self._added.values():
+            if added.job.posted is not None:
+                added.job.dispatcher.linked(peer)
+                added.met.add(peer)
 
     def may_change_network(self) -> bool:
         """Whether this peer may join another network: it knows no other member and no job."""

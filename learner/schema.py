@@ -95,10 +95,10 @@ def setting(
     - `minimum` and `maximum` bound a number, both inclusive.
 
     The remaining arguments are for the settings of a job:
-    - `since` is the protocol version that added the setting. It shows whether an older peer can
-      read a job that uses the setting. Versions up to 12 are not told apart: it is 0 for a setting
-      of the first release, and at least 12 for any other.
-    - `values_since` has the same for single values, such as a new entry of `choices`.
+    - `since` is the protocol version that added the setting; 0 for one of the first release. A
+      job's text leaves any other out while it has its default, so the job keeps its digest. It
+      also shows whether the last release can read a job that uses the setting.
+    - `values_since` has the versions of single values that the last release does not know.
     - `continues`: if a new job differs from the previous job only in such settings, it continues
       that job's training.
     """

@@ -12,13 +12,11 @@ from daemon.advice import secure_sums
 from daemon.advice.budgets import unlimited
 from daemon.advice.delays import hold_up, slow_transfers, slower_peers
 from daemon.advice.finding import Finding, Severity
-from daemon.advice.older_members import perhaps_too_old, too_old
 from daemon.advice.roster import not_awaited
 from daemon.advice.withdrawals import abandoned, own_withdrawal
 from daemon.job.bases.job_base import progress_of
 from daemon.job.life import State
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.member_versions import EARLIER_RELEASES
 from daemon.job.state.metric_drops import DROPS_KEY, collapse_warning, decode_drops, metrics_of
 from daemon.job.state.progress import Progress
 from daemon.job.training.preparation import difference
@@ -78,7 +76,6 @@ def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:
     yield from left_out(job)
     yield from _preprocessing_findings(job)
     yield from _older_members(node, job)
-    yield from _silent_members(node, job)
     yield from _withheld_metrics(job)
 
 
@@ -271,19 +268,10 @@ def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
     is_problem = (
         job.local.progress.state in states_that_lack_members and unapproved_members(job) is None
     )
-    for peer, why in too_old(node, job).items():
+    for peer, why in node.catalogue.versions.too_old(job.posted, job.local.overlay).items():
         name = job.local.name_of(peer)
         message = Message(f"{name} does not train: {why}", UPGRADE.format(name))
         yield Finding("versions", "problem" if is_problem else "note", message)
-
-
-def _silent_members(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """Yield the members that have not announced their release, which may be too old for the job."""
-    for peer, why in perhaps_too_old(node, job).items():
-        name = job.local.name_of(peer)
-        text = f"{name} has not told its version; if that is {EARLIER_RELEASES}, {why}"
-        remedy = Remedy(f"ask its owner: gossipd --version at {name}", page="ask its owner")
-        yield Finding("versions", "note", Message(text, remedy))
 
 
 def _withheld_metrics(job: LocalJob) -> Iterator[Finding]:

@@ -122,8 +122,6 @@ def remedy_for(site: Site, *, is_certified: bool = True) -> Remedy | str:
                 "The founder revokes one of them: gossipctl revoke PEER.",
                 page=f"Two machines stand for {name}; the founder has to revoke one.",
             )
-        case Standing.TOO_OLD:
-            return f"Ask {name} to upgrade gossipd."
         case Standing.NOT_APPROVED:
             return Remedy(
                 f"The owner at {name} approves in a browser, or: gossipctl job approve.",

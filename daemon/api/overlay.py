@@ -13,7 +13,6 @@ from typing import Annotated
 import trio
 
 from daemon.advice.absent_members import expired_former, has_expired
-from daemon.advice.older_members import too_old
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
 from daemon.deputies import deputies
@@ -108,7 +107,8 @@ async def members(node: Node, job: LocalJob, /) -> list[ListedMember]:
 
     A member that has been absent for a day is left out, unless its certificate has expired."""
     table = node.overlay.table
-    left_out = job.left_out.members() | too_old(node, job)  # by member: why it does not train
+    too_old = node.catalogue.versions.too_old(job.posted, job.local.overlay)
+    left_out = job.left_out.members() | too_old  # by member: why it does not train
     deputy_ids = deputies(node)
     versions = node.catalogue.versions.known()
     return [

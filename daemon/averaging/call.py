@@ -353,8 +353,6 @@ class Call:
                 peer, number = max(other_means.items(), key=lambda entry: entry[1])
                 reason += f"; {self._names([peer])} called for mean {number}, not {self._number}"
                 remedy = "all must give the same after=; see: gossipd manual average"
-            if too_old := [*filter(self._partners.is_too_old, peers)]:
-                remedy = f"gossipd must be upgraded at {self._names(too_old)}"
         else:
             peers = set(others)
             reason = f"no group was agreed with {self._names(peers) or 'other members'}"

@@ -138,7 +138,7 @@ class Callers:
         self._linked = self._reachable()
         group = self._last_group or frozenset()
         others = group - {self._me}
-        can_offer = others <= self._linked and all(map(self._partners.keeps_groups, others))
+        can_offer = others <= self._linked
         # `_used.callers` are the members that have called since the last group was agreed.
         has_newcomers = bool((self._used.callers & self._linked) - group)
         if len(group) >= self._request.min_peers and can_offer and not has_newcomers:
@@ -233,7 +233,7 @@ class Callers:
             ready=ready,
             peers=self._admitted,
         )
-        for peer in filter(self._partners.keeps_groups, sorted(self._linked)):
+        for peer in sorted(self._linked):
             self._send(peer, self._offer)
         self._compare_offers()
 
@@ -381,8 +381,7 @@ class Callers:
 
     def _reachable(self) -> set[str]:
         partners = self._partners
-        admitted = partners.admitted(partners.overlay.links, self._request.peers)
-        return {peer for peer in admitted if not partners.is_too_old(peer)}
+        return partners.admitted(partners.overlay.links, self._request.peers)
 
     def mismatch(self) -> AverageFailed | None:
         """Return the error that names the callers with another layout, if there are any."""
@@ -485,7 +484,7 @@ class Callers:
         if peer not in self._approved.members:
             self._approved = replace(self._approved, members=self._approved.members | {peer})
             new_events.append(events.Approved(self._approved))
-        if note.is_calling and self._partners.keeps_groups(peer):
+        if note.is_calling:
             self._admitted_by[peer] = note.peers
         # This peer began its sum by the shortcut, but that member runs the agreement. So it needs
         # the notes that this peer has skipped.

@@ -151,9 +151,7 @@ class LastMean:
         possible = {*partners.users(), *overlay.links}
         if not overlay.links:
             possible = {entry.peer_id for entry in overlay.members.live()}
-        # Older releases cannot answer the question.
-        older = {peer for peer in overlay.links if not partners.keeps_groups(peer)}
-        return partners.admitted(possible, self._lookup.peers) - older - self._answers.keys()
+        return partners.admitted(possible, self._lookup.peers) - self._answers.keys()
 
     def _highest_number(self) -> int:
         return max([self.number, *(answer.number for answer in self._answers.values())])

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 import trio
 
 from daemon.job.posting.notices import Notices
-from daemon.job.state.average_notes import AVERAGES_SINCE, KEPT_SINCE, AverageNote
+from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES
 from daemon.job.state.topics import AVERAGES
@@ -71,14 +71,6 @@ class Partners:
         if named is not None:
             others &= named
         return {peer for peer in others if not self.local.trust.blocks(peer)}
-
-    def is_too_old(self, peer: str) -> bool:
-        """Whether a member is linked, and its release has no `average`."""
-        return peer in self.overlay.links and self.overlay.version_of(peer) < AVERAGES_SINCE
-
-    def keeps_groups(self, peer: str) -> bool:
-        """Whether a linked member's release knows kept groups and kept means."""
-        return self.overlay.version_of(peer) >= KEPT_SINCE
 
     def linking_until(self, named: frozenset[str] | None) -> float:
         """Return the Trio time until which missing links to admitted members are worth

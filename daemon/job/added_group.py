@@ -13,7 +13,6 @@ from daemon.job.posting.participation import JobEntries, JobMembers, Participati
 from daemon.job.posting.spreading import PERMITTED
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
-    JOBS_SINCE,
     NOTES,
     InJob,
     JobOffer,
@@ -100,9 +99,8 @@ class AddedGroup:
 
     @property
     def links(self) -> dict[str, Link]:
-        """The links to neighbours whose protocol version supports several jobs."""
-        links = self._overlay.links.items()
-        return {peer: link for peer, link in links if link.version >= JOBS_SINCE}
+        """The links to all neighbours, also to those that do not train this job."""
+        return dict(self._overlay.links)
 
     @property
     def graph(self) -> JobGraph:

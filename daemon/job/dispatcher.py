@@ -99,8 +99,7 @@ class Dispatcher:
             case TrainState():
                 self._check_round(note)
                 local.greeted_by.add(peer)
-                state = note.from_version(local.overlay.version_of(peer))
-                has_restarted = local.view.on_state(peer, state, now)
+                has_restarted = local.view.on_state(peer, note, now)
                 if has_restarted:
                     for exchange in self.exchanges:
                         exchange.on_restarted(peer)

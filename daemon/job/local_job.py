@@ -8,7 +8,7 @@ followed by `local.timeline.mark()`, which lets this peer notice the restore (`d
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -95,8 +95,6 @@ class LocalJob:
         bases: BaseDirectory,
         download_locks: DownloadLocks,
         make_extension: MakeExtension,
-        protocols: Callable[[], Mapping[str, int]],
-        older: Callable[[], frozenset[str]],
         first: LocalPeer | None = None,
     ) -> None:
         """Build the components of the job.
@@ -104,8 +102,6 @@ class LocalJob:
         - `config`: the owner's settings for this job, and its id.
         - `places`, `bases`, `download_locks`: the right to run a learner, the directory of bases,
           and the locks of attachments. All jobs of this peer share them.
-        - `protocols`: returns the members' protocol versions.
-        - `older`: returns the members whose releases are too old for studies.
         - `first`: for an added job, this peer's state in the network's first job.
         """
         self.local = local
@@ -146,7 +142,7 @@ class LocalJob:
         )
         self.board = self.spreader.board
         self.approval_keeper = self.spreader.approval_keeper
-        self.defaults = Defaults(local, self.notices, self.board, protocols)
+        self.defaults = Defaults(local, self.notices, self.board)
         self.extension: Extension = make_extension(local, self.notices, self.board, config)
         # What the members tell each other about a run.
         self.withdrawals = Withdrawals(
@@ -156,7 +152,7 @@ class LocalJob:
         self.provenance = ProvenanceKeeper(local, self.notices, self.board)
         self.final_models = FinalModels(local, self.notices)
         self._member_watch = MemberWatch(
-            local, self.notices, self.board, older=older, has_learner=config.learner.enabled
+            local, self.notices, self.board, has_learner=config.learner.enabled
         )
         self._readiness = Readiness(local, self.notices, self.board, first or local)
         self._early_end = EarlyEnd(local, self.notices)
@@ -261,7 +257,6 @@ class LocalJob:
             nursery.start_soon(self.withdrawals.keep)
             nursery.start_soon(self._member_watch.keep)
             nursery.start_soon(self._readiness.keep)
-            nursery.start_soon(self.defaults.keep, self._supervisor, self._post)
             nursery.start_soon(self.dispatcher.follow_sites)
             nursery.start_soon(watch_absences, self.local)
             nursery.start_soon(
@@ -373,8 +368,7 @@ class LocalJob:
         choice = self.defaults.current()
         posted = await self.spreader.submit(posted.job)
         if choice is not None:
-            # `gives_way` says that a run is about to be replaced, which the new run is not.
-            self.defaults.announce(posted, replace(choice, gives_way=False))
+            self.defaults.announce(posted, choice)
         self.templates.on_submitted(posted, template)
         return posted
 

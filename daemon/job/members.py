@@ -47,8 +47,6 @@ class Members:
     # Members that still compute features with the base, and join afterwards.
     preparing: frozenset[str] = frozenset()
     expected: frozenset[str] = frozenset()  # other members whose scripts will probably come
-    # Members whose releases are too old to say whether they are ready.
-    older: frozenset[str] = frozenset()
     # Members that may soon train again, each with the Trio time at which this peer noticed the
     # interruption.
     interrupted: Mapping[str, float] = field(default_factory=dict)
@@ -73,12 +71,11 @@ class Reports:
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """What the member table says. `older` is as in `Members`."""
+    """What the member table says."""
 
     is_live: Callable[[str], bool]
     # The other live members that have a learner for this job, and are not blocked.
     other_learners: Set[str] = frozenset()
-    older: frozenset[str] = frozenset()
     # The members from which no notice of readiness can be expected, as in a large network.
     silent: Set[str] = frozenset()
 
@@ -106,7 +103,6 @@ def members_of(reports: Reports, network: Network, *, before: Members, now: floa
         stalled=with_code(reasons.STALLED, reasons.SKIPPED).intersection(others),
         preparing=with_code(reasons.PREPARING).intersection(others),
         expected=frozenset(reports.with_script & others) - will_not_train - ended,
-        older=network.older,
         interrupted={peer: before.interrupted.get(peer, now) for peer in interrupted},
         others_ended=others <= ended | left_out,
         ended_and_left=sum(not network.is_live(peer) for peer in ended),

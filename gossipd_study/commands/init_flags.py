@@ -133,8 +133,8 @@ def _add_study(init: argparse.ArgumentParser) -> None:
     init.add_argument(
         "--closed",
         action="store_true",
-        help="with --sites: only these sites train, and get models and totals; each needs gossipd"
-        " 0.4.0. Without it, any member of the network can get the weights",
+        help="with --sites: only these sites train, and get models and totals."
+        " Without it, any member of the network can get the weights",
     )
     init.add_argument(
         "--statistics",

@@ -41,9 +41,7 @@ WEIGHTING_LINE = (
     'weighting = "samples"  # each record counts the same; for a private job:'
     " gossipd init --epsilon\n"
 )
-SCAFFOLD_LINE = (
-    'name = "scaffold"  # owners send mean gradients too, which gains on words; needs gossipd 0.5\n'
-)
+SCAFFOLD_LINE = 'name = "scaffold"  # owners send mean gradients too, which gains on words\n'
 SECURE_AGGREGATION_LINE = (
     "secure_aggregation = true  # owners get only the sum of the updates (gossipd manual privacy)\n"
 )

@@ -14,7 +14,7 @@ purpose = ""
 contact = ""
 sites = {sites}  # the first round waits for all; the first is yours
 """
-CLOSED_LINE = "closed = true  # only these sites get models and totals; each needs gossipd 0.4.0\n"
+CLOSED_LINE = "closed = true  # only these sites get models and totals\n"
 NOT_FOR_PRIVATE_JOBS = Message(
     "a private job has no joint evaluation and no statistics: ε would not cover them",
     page="a private study has no joint evaluation and no statistics: ε would not cover them",

@@ -23,7 +23,7 @@ from gossipd.tasks import TASKS, Task
 from learner.job import name_patterns
 from learner.job.own_words import OwnWords, word_pairs
 from learner.job.proposal import CLASS_FOLDERS, COLUMN_KEYS, merged
-from learner.schema import MAX_PROBLEMS, Problem, SchemaError, declared, parse, setting
+from learner.schema import MAX_PROBLEMS, Problem, SchemaError, parse, setting
 
 # Two subsets are imported: the model does not read the UNSEEN kinds ("group" and "left out"), and
 # the SCALED kinds ("number" and "date") are standardized.
@@ -68,7 +68,6 @@ class Column:
         " of a file, which the job's base reads), group (an id whose rows are held out together),"
         " or left out; the model never sees the last two",
         choices=KINDS,
-        values_since={"group": 18, "picture": 19},
     )
     unit: str = setting("", "the unit of a number; an owner's other unit is noticed")
     typical: float = setting(0.0, "a usual number (for a date: days from 2000)")
@@ -90,19 +89,16 @@ class Column:
         0.0,
         "for a skewed amount, the median of its positive numbers; `typical` and `spread` are then"
         " those of ln(1 + 4 × number / log_around)",
-        since=18,
         minimum=0,
         maximum=1e300,
     )
     levels: tuple[float, ...] = setting(
         (),
         "the usual numbers, if there are only a few; an owner's other coding is noticed",
-        since=18,
     )
     shares: dict[str, Any] = setting(
         {},
         "about which share of the rows has a value, as in {yes = 0.2}; it centres the input",
-        since=18,
     )
     buckets: int = setting(
         0,
@@ -110,51 +106,44 @@ class Column:
         " in `values`",
         minimum=0,
         maximum=MAX_BUCKETS,
-        since=18,
     )
-    flag: bool = setting(False, "whether one more input says that the value is missing", since=18)
+    flag: bool = setting(False, "whether one more input says that the value is missing")
     listed_in: str = setting(
         "",
         "for a predicted yes/no that is one of several labels, the column that lists them, as in"
         " Effusion|Mass",
-        since=19,
     )
     never_negative: bool = setting(
         False,
         "for a predicted count or amount: the model's answers are never below 0",
-        since=19,
     )
-    description: str = setting("", "what the column means, for the other owners", since=19)
+    description: str = setting("", "what the column means, for the other owners")
     labels: dict[str, Any] = setting(
         {},
         'what its values mean, as in {1 = "male"}; a table may have a label in place of its value',
-        since=19,
     )
     exact: bool = setting(
         False,
         "whether a category's values are compared as written: Aa is not AA, 345.10 is not 345.1",
-        since=19,
     )
     missing_words: bool = setting(
         False,
         "whether UNK, NASK, 'not done' and the like are missing values, unless `values` has them;"
         " among numbers or dates, every text without a digit is",
-        since=19,
     )
     censored_at: str = setting(
-        "", "for a time to an event, the column with the times of rows without the event", since=19
+        "", "for a time to an event, the column with the times of rows without the event"
     )
     since: str = setting(
         "",
         "for a time to an event that is written as a date, the column with the date on which"
         " follow-up starts; the time is the days between them",
-        since=19,
     )
     uncensored: bool = setting(
-        False, "with `events`: in a table without this column, every row has the event", since=19
+        False, "with `events`: in a table without this column, every row has the event"
     )
     checkbox: bool = setting(
-        False, "for a yes/no that is ticked or empty: an empty cell is no, and x is yes", since=20
+        False, "for a yes/no that is ticked or empty: an empty cell is no, and x is yes"
     )
 
     @property
@@ -346,23 +335,6 @@ def _input_mistake(column: Column) -> str:
         if type(share) not in (int, float) or not 0 <= share <= 1:
             return "shares must be numbers from 0 to 1"
     return ""
-
-
-def later_than(version: int, entries: Mapping[str, Any]) -> list[str]:
-    """List the features in a job's `data.columns` that peers of this protocol version do not know,
-    as phrases for a message. `Column` declares the version that added each key (`since`), and each
-    later value of a key (`values_since`).
-    """
-    later = []
-    for key in sorted(declared(Column), key=lambda key: key.name):
-        used = [entry[key.name] for entry in entries.values() if key.name in entry]
-        if used and key.since > version:
-            later.append(f"a column with {key.name}")
-        values = (value for value, since in key.values_since.items() if since > version)
-        later += [f'a column of {key.name} "{value}"' for value in values if value in used]
-    if version < 18 and any(entry.get("spread") == 0 for entry in entries.values()):
-        later.append("a column with spread = 0")
-    return later
 
 
 def group_column(entries: Mapping[str, Any]) -> str:

@@ -7,9 +7,7 @@ daemon then chooses (`daemon.job.training.defaults`), and the first row that fit
 | if | algorithm |
 |---|---|
 | the job's checks refuse scaffold | dpsgd |
-| the job continues a run with another algorithm than scaffold | that run's |
-| a member's gossipd is too old for scaffold | dpsgd |
-| the job continues a run with scaffold | scaffold |
+| the job continues a run | that run's |
 | the leader's script cannot correct its gradients | dpsgd |
 | otherwise | scaffold |
 
@@ -37,9 +35,8 @@ PLAIN = "dpsgd"
 # The keys of [algorithm] that gossipd may choose.
 NAME = "name"
 WEIGHTING = "weighting"
-# Two reasons why a job does not get scaffold.
+# A reason why a job does not get scaffold.
 CONTINUES = "it continues an earlier run; for scaffold, submit it with --fresh"
-TOO_OLD = "the gossipd of {} is too old for scaffold"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,10 +57,8 @@ def open_keys(job: Job) -> tuple[str, ...]:
 
 def as_submitted(job: Job) -> dict[str, Any]:
     """Convert `job` to the table that is sent to a daemon, so that the daemon finds the same open
-    keys. Settings that 0.4.0 lacks are left out while they have their defaults, so that a daemon of
-    that release can read the table too.
+    keys. The newest settings are left out while they have their defaults.
     """
-    # EXPERIMENTS_SINCE is the first protocol version after that release.
     table = table_without(
         job, lambda setting, value: setting.since >= EXPERIMENTS_SINCE and value == setting.default
     )
@@ -96,13 +91,11 @@ def choose(
     *,
     script: ScriptTraits,
     earlier: Job | None = None,
-    older_member: str = "",
 ) -> tuple[Job, str]:
     """Return `job` with values for its open `keys`, and the reason why it does not get scaffold (''
     if it does).
 
-    `earlier` is the job of the last run that has trained. `older_member` is the name of a member
-    that cannot read a job with scaffold.
+    `earlier` is the job of the last run that has trained.
     """
     plain = without_correction(job, keys)
     corrected = _with_algorithm(plain, name=SCAFFOLD)
@@ -111,9 +104,6 @@ def choose(
         return continued or plain, f"scaffold does not go with {_obstacle(job, problems[0].key)}"
     if continued is not None and continued.algorithm.name != SCAFFOLD:
         return continued, CONTINUES
-    if older_member:  # a member may know scaffold, but not yet together with a delay
-        condition = " with a delay" if job.training.delay else ""
-        return plain, TOO_OLD.format(older_member) + condition
     if continued is not None:
         return continued, ""
     chosen = corrected

@@ -18,7 +18,6 @@ Rules kept here:
 - if all lags are equal, the usual weights apply;
 - jobs with a robust rule ignore lags. Without its idle honest partners, or without its own model, a
   peer could have a majority of Byzantine messages;
-- peers of older protocol versions announce no lag, and count as active;
 - a round that sends only compressed changes (`gossip.wire` topk and sparse, or a plan) has no
   earlier messages to compare with. Unless the graph is complete, idle peers take the mean of all
   their partners, and keep their usual weight.

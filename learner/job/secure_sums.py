@@ -29,7 +29,6 @@ MAX_MEMBERS = 16
 MAX_DRAWN_FRACTION = 0.8
 WIRES = ("fp32", "bf16", "auto")  # the values of `gossip.wire` that a secure sum supports
 KEY = "privacy.secure_aggregation"
-SUM_PLANS_SINCE = 25  # the protocol version from which a plan lengthens the turns between sums
 
 
 def is_secure(table: dict[str, Any]) -> bool:

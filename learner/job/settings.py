@@ -93,7 +93,6 @@ class Algorithm:
         "the algorithm; `algorithm = NAME` at the top of the job is short for it. For training"
         " scripts, the default is scaffold, or dpsgd where that cannot serve",
         ALGORITHMS,
-        values_since={"exact-diffusion": 15, "scaffold": 21},
     )
     mu: float = setting(
         0.1, "qg-dsgdm: the weight of a round's model change in the quasi-global momentum",
@@ -237,7 +236,6 @@ class Gossip:
         " job is submitted",
         choices=("fp32", "bf16", "int8", "topk", "sparse", "auto"),
         since=12,
-        values_since={"sparse": 15, "auto": 15},
     )
     fraction: float = setting(
         0.01,

@@ -2,11 +2,10 @@ import pytest
 from packaging.version import Version
 
 from cli import gossipctl, gossipd
-from daemon.job.posting.member_versions import ANNOUNCED_SINCE, PROTOCOLS
 from daemon.migration import DATA_VERSIONS
 from daemon.version import VERSION
-from overlay.wire.messages import PROTOCOL_VERSION
-from tests.releases.programs import RELEASES
+from overlay.wire.messages import OLDEST_RELEASE, OLDEST_VERSION, PROTOCOL_VERSION
+from tests.releases.programs import LAST, RELEASES
 
 
 @pytest.mark.parametrize("program", [gossipd, gossipctl])
@@ -24,9 +23,8 @@ def test_the_version_is_higher_than_that_of_each_release(release):
     assert release.protocol <= PROTOCOL_VERSION
 
 
-def test_the_daemon_knows_the_protocol_of_each_release_that_tells_its_version():
-    told = {r.version: r.protocol for r in RELEASES if r.protocol >= ANNOUNCED_SINCE}
-    assert told | {VERSION: PROTOCOL_VERSION} == PROTOCOLS
+def test_the_daemon_speaks_with_the_last_release_and_no_earlier_one():
+    assert (LAST.version, LAST.protocol) == (OLDEST_RELEASE, OLDEST_VERSION)
 
 
 def test_the_data_have_a_higher_version_than_those_of_each_release():

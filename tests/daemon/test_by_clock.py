@@ -6,7 +6,6 @@ import pytest
 import torch
 
 from cli.control.metrics import metrics
-from daemon.job.posting.older_peers import unknown_to
 from daemon.job.state.topics import PACE
 from learner.data.dataset import load
 from learner.job.reading import job_from_table
@@ -127,8 +126,3 @@ async def test_a_job_with_fixed_steps_tells_no_pace(peers):
         peer, *_ = await train(start, job, varying)
         assert not list(peer.job.notices.newest(PACE.name))
         assert "steps" not in peer.saw("train.round")[0]
-
-
-def test_older_peers_do_not_know_it():
-    assert unknown_to(17, job_of()) == ["training.round_s"]
-    assert unknown_to(18, job_of()) == []

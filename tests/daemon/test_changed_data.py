@@ -4,8 +4,6 @@ import dataclasses
 
 import numpy
 
-from daemon.job.posting.older_peers import unknown_to
-from learner.job.reading import job_from_table
 from learner.job.settings import Data, Partition
 
 
@@ -24,10 +22,3 @@ async def test_a_change_is_shown_and_reported_once(peers, small_job, tmp_path):
     assert reported == [[], [job.training.rounds], []]
     assert [one["data_since"] for one in shown] == [0, job.training.rounds, job.training.rounds]
     assert "20 more" in shown[1]["data_changed"] == shown[2]["data_changed"]
-
-
-def test_peers_of_earlier_releases_know_no_groups():
-    columns = {"id": {"kind": "group"}, "age": {}, "died": {"kind": "yes/no", "predict": True}}
-    for data in ({"columns": columns}, {"groups": ["{group}/*"]}):
-        job = job_from_table({"data": {"source": "own", **data}}, source="job")
-        assert [bool(unknown_to(version, job)) for version in (17, 18)] == [True, False]

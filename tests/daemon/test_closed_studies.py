@@ -117,12 +117,3 @@ async def test_a_closed_study_beside_an_open_job(peers, job):
         wanted = ["finished", "idle", "finished"]
         await north.until(lambda: [job.local.progress.state for job in jobs] == wanted)
         assert not heard_about_run(jobs[1])
-
-
-async def test_a_site_of_an_earlier_release_is_named_and_gets_no_notice(peers, job):
-    async with peers(certified=True) as start:
-        [north] = await founded(start, job)
-        north.overlay.version_of = lambda peer: 19
-        south = await start("pc 2", site="South")
-        await until_roster([north], South="needs an upgrade")
-        assert not [n for n in south.job.notices.table if n.run and n.peer == north.id]

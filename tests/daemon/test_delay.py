@@ -10,7 +10,6 @@ import trio
 
 from daemon.job.exchange.gossip.gathering import Gathering
 from daemon.job.exchange.gossip.rounds import RoundExchange
-from daemon.job.posting.older_peers import unknown_to
 from daemon.job.processes.learner_process import LearnerFailed
 from learner.data.dataset import load
 from learner.job.reading import job_from_table
@@ -96,12 +95,6 @@ def test_what_cannot_train_on_is_refused_with_the_reason():
     assert "no round waits" in refusal(algorithm="dpsgd", training=training | {"mode": "async"})[0]
     assert "less than" in refusal(algorithm="dpsgd", training=training | {"delay": 4})[0]
     job_from_table({"algorithm": "dpsgd", "training": {"local_epochs": 1, "delay": 30}}, source="")
-
-
-def test_older_peers_have_to_upgrade(job):
-    for version in (12, 17):
-        assert unknown_to(version, job) == ["training.delay without a training script"]
-    assert unknown_to(18, job) == []
 
 
 @pytest.mark.parametrize(("delay", "round_s"), [(0, 1.0), (2, 0.7)])

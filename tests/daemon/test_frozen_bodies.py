@@ -65,4 +65,3 @@ def test_other_frozen_weights_are_tolerated_only_in_runs_of_earlier_releases():
 
     assert not state("p:a:a", 2).fits(state("p:b:b", 2))
     assert state("p:a:a", 2).fits(state("p:b:b", 1))
-    assert state("p:a:a", 2).fits(state("", 0).from_version(17))

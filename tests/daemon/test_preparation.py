@@ -159,9 +159,6 @@ def state(version, depends, trained=5):
         (state(1, False), False, True),
         (state(1, True), False, False),
         (state(1, False), True, False),
-        (state(0, None).from_version(12), True, False),
-        (state(0, None).from_version(12), False, True),
-        (state(0, None).from_version(17), True, True),
     ],
 )
 def test_versions_must_be_equal_where_they_make_a_difference(theirs, mine_depends, fits):
@@ -173,20 +170,10 @@ def test_versions_2_and_3_differ_only_for_pictures_with_a_ground_or_a_profile():
         return msgspec.structs.replace(state(version, False), has_converted_colours=True)
 
     assert state(3, True).fits(state(2, True))
-    assert state(3, True).for_version(17).layout == "layout"
     assert drawings(3).fits(state(3, False))
     assert drawings(2).fits(state(1, False))
     assert not drawings(3).fits(state(2, False))
     assert not state(3, False).fits(drawings(2))
-    assert drawings(3).for_version(17).layout != "layout"
-
-
-def test_an_older_peer_with_another_version_sees_another_layout_and_why():
-    told = state(2, True).for_version(12)
-    assert told.layout != "layout"
-    assert "preparation 2 (upgrade gossipd)" in told.layout_text
-    assert state(2, True).for_version(17).layout == "layout"
-    assert state(2, True, trained=0).for_version(12).layout == "layout"  # it can still change
 
 
 def test_the_version_of_possible_liars_is_not_taken_over():

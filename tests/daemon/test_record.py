@@ -311,20 +311,6 @@ async def test_a_pair_that_trained_apart_takes_the_record_with_the_model(peers, 
             assert ("this site's records are not" in sentence(site)) == (site not in (a, b))
 
 
-async def test_a_member_of_an_earlier_release_leaves_a_gap(peers, tmp_path, monkeypatch):
-    async with peers() as start:
-        study = Study(start, tmp_path)
-        a, c = await study.start("a", 60), await study.start("c", 60)
-        a.work_s = c.work_s = 0.01
-        await a.until(lambda: a.overlay.links)
-        monkeypatch.setattr(c.job.provenance, "update", lambda **_: None)
-        monkeypatch.setattr(type(a.overlay), "version_of", lambda *_: 18)
-        await a.job.submit(JOB)
-        await study.finished()
-        assert not (await a.call("job.record"))["contributions"]["is_complete"]
-        assert "not in the model" not in sentence(a)
-
-
 @pytest.mark.parametrize("begins", ["fresh", "continue"])
 async def test_a_members_claim_of_inherited_sites_is_its_own_and_stops_nobody(
     peers, tmp_path, begins

@@ -6,7 +6,6 @@ import pytest
 import trio
 
 from cli.control.training import status as status_text
-from daemon.job.state.messages import STALLED, TrainState
 from tests.daemon.unreliable_peers import STEPS, begin, finish, owners_of
 
 
@@ -138,8 +137,3 @@ async def test_a_peer_that_returns_does_not_wait_for_one_that_has_ended_and_left
         await b.start(start)
         await finish([b])
         assert b.peer.model()[b.number] > 30
-
-
-def test_earlier_releases_see_a_stalled_peer_as_paused():
-    state = TrainState("1-a", STALLED, 3, "", "", 0)
-    assert [state.for_version(version).state for version in (19, 20)] == ["paused", STALLED]

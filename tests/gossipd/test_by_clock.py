@@ -9,7 +9,6 @@ import torch
 from torch import nn
 
 import gossipd
-from daemon.job.posting.older_peers import unknown_to
 from daemon.job.round.paces import Paces
 from gossipd.script.optimization import by_clock
 from gossipd.script.transport.handshake import Hello
@@ -164,11 +163,6 @@ def test_several_processes_agree_on_the_end_with_few_broadcasts(time):
 def test_a_script_that_cannot_follow_the_clock_is_refused():
     with pytest.raises(LearnerError, match=r"Flower.*with training.round_s = 0"):
         check_hello(JOB, Hello(parameters=[], follows_clock=False))
-
-
-def test_older_daemons_do_not_know_the_job():
-    assert unknown_to(19, JOB) == ["training.round_s with a training script"]
-    assert unknown_to(20, JOB) == []
 
 
 @pytest.mark.filterwarnings("ignore")  # of the libraries

@@ -10,11 +10,9 @@ import torch
 from torch import nn
 
 import gossipd
-from daemon.job.posting.older_peers import unknown_to
 from gossipd.script.guard import evidence, signals
 from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.optimization import by_clock
-from learner.job.reading import job_from_table
 from learner.privacy import budget
 from learner.protocol.messages import ScheduleNoise
 from learner.script.outliers import TurnGuard
@@ -214,13 +212,10 @@ def test_without_evidence_a_large_update_is_sent_with_a_warning(learner, trainin
     assert script.ended() == 1001 * 2**-13 * STEPS
 
 
-def test_a_job_can_turn_the_guard_off_which_alone_needs_new_peers(learner, training):
+def test_a_job_can_turn_the_guard_off(learner, training):
     script = training(lambda: fit({7}))
     assert held_back(learner, rounds=3, guard=False) == []
     assert script.ended()[0] > 10
-    for guard, unknown in ((True, []), (False, ["training.guard"])):
-        job = job_from_table({"training": {"guard": guard}}, source="test")
-        assert unknown_to(19, job) == unknown
 
 
 def test_a_script_that_stays_not_finite_is_refused(learner, training):

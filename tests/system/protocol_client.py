@@ -29,7 +29,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 from wsproto import ConnectionType, WSConnection, events
 
-VERSION = 20
+VERSION = 26
 HEARTBEAT_S = 0.25
 TIMEOUT_S = 30
 ATTEMPTS = 5

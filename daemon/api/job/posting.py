@@ -511,12 +511,12 @@ def check_enough_members(job: LocalJob, settings: Job) -> None:
     sets no `min_peers` to wait for more.
 
     A study counts its expected sites. Any other job counts the live members that train, even those
-    whose release is too old for secure aggregation; the user is told about these after the posting.
+    whose release cannot link with this one; the user is told about these after the posting.
     """
     if not settings.privacy.secure_aggregation or settings.training.min_peers > 1:
         return
     keeper = job.approval_keeper
-    count = len(settings.study.expected or keeper.possible() | keeper.older())
+    count = len(settings.study.expected or keeper.possible() | keeper.incompatible())
     if count < MIN_MEMBERS:
         message = Message(
             f"secure aggregation needs at least {MIN_MEMBERS} members, and {count} can train now:"

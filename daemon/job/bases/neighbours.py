@@ -18,7 +18,7 @@ from pathlib import Path
 import trio
 
 from daemon.job.bases.partial_file import PartialFile
-from daemon.job.bases.pieces import FIRST_VERSION, Asker
+from daemon.job.bases.pieces import Asker
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.bases.pin import Base
 from gossipd.printable import printable
@@ -119,10 +119,8 @@ class FromNeighbours:
         self.answers |= {peer: WRONG for peer in overlay.links if self._is_refused(peer)}
         candidates = [
             peer
-            for peer, link in overlay.links.items()
-            if link.version >= FIRST_VERSION  # older releases serve no bases
-            and peer not in self.answers
-            and not local.trust.blocks(peer)
+            for peer in overlay.links
+            if peer not in self.answers and not local.trust.blocks(peer)
         ]
 
         def rank(peer: str) -> tuple[int, bool, bytes]:

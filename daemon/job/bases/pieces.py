@@ -27,7 +27,6 @@ from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer, Want
 
 STREAM = "base"
-FIRST_VERSION = 18  # the first protocol version with bases
 # The target duration of a piece. A piece costs two round trips besides its bytes, which is 10 % of
 # PIECE_S across a continent.
 PIECE_S = 1.0

@@ -25,7 +25,6 @@ from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
 
-BEST_SINCE = 25  # the protocol version that added ballots and this stream
 STREAM = "candidate"  # a file is requested as "candidate SHA256"
 
 
@@ -68,7 +67,7 @@ class CandidateFiles:
         OSError."""
         overlay = self._local.overlay
         for peer in donors:
-            if peer not in overlay.links or overlay.version_of(peer) < BEST_SINCE:
+            if peer not in overlay.links:
                 continue
             data = await self._download(peer, sha256)
             if data is not None and await trio.to_thread.run_sync(self._store, sha256, data):

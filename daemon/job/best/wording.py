@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import cast
 
 from daemon.job.best.ballots import Ballot, Tally
-from daemon.job.best.candidate_files import BEST_SINCE
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job_commands import text_with_job
 from gossipd.api.metrics import BestFigures
@@ -62,7 +61,6 @@ def last_lines(local: LocalPeer, tally: Tally, *, has_file: bool) -> list[str]:
     if late := tally.undecided - {me}:
         lines.append(NOT_CONFIRMED.format(local.names_of(late)))
     for peer in sorted(local.trainers.live_others() - tally.ballots.keys()):
-        is_older = peer in local.overlay.links and local.overlay.version_of(peer) < BEST_SINCE
-        cause = "its gossipd is older" if is_older else "it has no script with the same `best`"
+        cause = "it has no script with the same `best`"
         lines.append(f"{local.name_of(peer)} has no part in this choice: {cause}")
     return lines

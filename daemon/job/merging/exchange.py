@@ -25,7 +25,7 @@ import trio
 from daemon.job.exchange.inbox import Unfit, check_fit
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import MERGES_SINCE, Fetched, MergeStep
+from daemon.job.state.messages import Fetched, MergeStep
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import MergeOffered
 from overlay.identity.ids import short
@@ -332,5 +332,5 @@ class MergeExchange:
         check_fit(offer, self._layout, self._size_bytes)
 
     def _send_note(self, peer: str, note: MergeStep | Fetched) -> None:
-        if self._local.overlay.version_of(peer) >= MERGES_SINCE:
+        if peer in self._local.overlay.links:
             self._local.send(peer, note)

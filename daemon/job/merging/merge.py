@@ -320,7 +320,7 @@ class MergeAtEnd:
 
         If a finished neighbour's model can be compared by its hash, this does nothing and returns
         False, because `OneModel.settle` repairs the model then. Hashes cannot be compared if values
-        are sent rounded, or with earlier releases.
+        are sent rounded.
         """
         local = self._local
         number = self._local.progress.position.round

@@ -17,8 +17,6 @@ from gossipd.quantities import data_size, factor_in_words, plan_in_words
 from learner.job.combinations import allows_clock
 from learner.job.planning import GOOD_SHARE, MIN_MESSAGE_BYTES
 from learner.job.plans import why_no_plan
-from learner.job.sections.plan import SLICES_SINCE
-from learner.job.secure_sums import SUM_PLANS_SINCE
 from learner.job.settings import Job
 from overlay.identity.ids import short
 
@@ -188,16 +186,7 @@ class TimeReport:
                 f"compression needs numba, which cannot be loaded at {names} (see learner.log"
                 " there); run pip install --upgrade numba, and restart gossipd"
             )
-        since, what = SLICES_SINCE, "compression needs"
-        if self._job.privacy.secure_aggregation:
-            since, what = SUM_PLANS_SINCE, "longer turns need"
-        overlay = self._local.overlay
-        older = [
-            peer
-            for peer in overlay.links
-            if overlay.version_of(peer) < since and peer in overlay.graph.learners()
-        ]
-        return f"{what} a newer gossipd at {self._local.names_of(older)}" if older else ""
+        return ""
 
     def _block_advice(self) -> str:
         """Say which blocked members keep the plan from compressing; '' if none does."""

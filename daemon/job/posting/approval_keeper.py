@@ -15,11 +15,11 @@ Rules kept here:
   if that was open;
 - a job that is submitted automatically keeps the members of the run before, even at the leader,
   because the owner has not seen who has joined meanwhile. There are two such jobs: a run that this
-  peer's script submits, and the *fallback* with dpsgd in place of scaffold, which gossipd submits
-  when a member with an older release joins;
+  peer's script submits, and the *fallback* with dpsgd in place of scaffold, which releases up to
+  0.8.0 have submitted;
 - a member that changes its key stays approved under its new id, and a revoked one does not. A
   member that is offline stays approved, because it may return;
-- a member whose release has no secure aggregation is never approved;
+- a member whose release cannot link with this one is never approved;
 - in a study, only the members of the expected sites count. An approval also names those that are
   offline, but no member that joins later: an issuer could certify anybody for a site.
 """
@@ -66,8 +66,8 @@ class ApprovalKeeper:
         in_network = able_to_sum(self._first_job.closed_group.whole)
         return in_network | able_to_sum(self._local.closed_group.whole)
 
-    def older(self) -> frozenset[str]:
-        """Return the live members that train, but whose release has no secure aggregation."""
+    def incompatible(self) -> frozenset[str]:
+        """Return the live members that train, but whose release cannot link with this one."""
         live = self._first_job.closed_group.whole.members.live()
         learners = {entry.peer_id for entry in live if entry.learner}
         return frozenset(learners - self.possible())
@@ -84,7 +84,7 @@ class ApprovalKeeper:
         """Return the members that a new approval of a job names."""
         if not job.study.sites:
             return self.possible()
-        return self._local.sites.members_of_all(job.study.expected) - self.older()
+        return self._local.sites.members_of_all(job.study.expected) - self.incompatible()
 
     def _outside_study(self, job: Job, members: frozenset[str]) -> frozenset[str]:
         """Return those of `members`, except this peer, that belong to no expected site."""
@@ -95,14 +95,14 @@ class ApprovalKeeper:
     def _ineligible(self, job: Job, members: frozenset[str]) -> frozenset[str]:
         """Return those of `members` that could not take part in a sum even if they were online."""
         table = self._local.overlay.members
-        too_old = self.older()
+        incompatible = self.incompatible()
         ineligible = set(self._outside_study(job, members))
         for peer in members:
             entry = table.get(peer)
             has_left_job = entry is not None and not entry.learner
             # `successor` gives the current id, also of a member that never changed its key.
             is_revoked = not table.revocations.successor(peer)
-            if has_left_job or is_revoked or peer in too_old:
+            if has_left_job or is_revoked or peer in incompatible:
                 ineligible.add(peer)
         return frozenset(ineligible)
 

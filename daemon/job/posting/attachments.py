@@ -30,7 +30,6 @@ MAX_BYTES = 1 << 23  # 8 MiB; a larger attachment is not fetched
 MAX_KEPT = 20  # files; overflow rule: the oldest is deleted
 RETRY_S = 5.0
 SILENT_S = 60.0  # a neighbour that sends nothing of an attachment for this long is given up
-FIRST_VERSION = 13  # the first protocol version with attachments
 
 DownloadLocks = WeakValueDictionary[str, trio.Lock]
 """A lock for each hash that is being downloaded, because a second request would replace the first.
@@ -146,10 +145,7 @@ class Attachments:
 
     async def _download(self, digest: str) -> bool:
         """Ask one neighbour after the other, and return whether one has given the attachment."""
-        overlay = self._local.overlay
-        for peer in sorted(overlay.links):
-            if overlay.version_of(peer) < FIRST_VERSION:
-                continue
+        for peer in sorted(self._local.overlay.links):
             try:
                 raw = await self._fetch_from(peer, digest)
             except FetchFailed:

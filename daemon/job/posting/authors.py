@@ -82,7 +82,6 @@ class Authors:
         return not chain or read_chain(chain).role in self._accepted_roles
 
     def _objection_to_author(self, author: Certified) -> str:
-        # A relay may submit no jobs, but a member of an older release would still pass them on.
         if author.is_relay:
             return f"{short(author.peer_id)} is a relay"
         if author.role not in self._accepted_roles:

@@ -6,8 +6,8 @@ its final model. Only equal hashes count as the same model.
 Rules kept here:
 - members are compared by their *shared* tensors, which they exchange. Personal layers and counters
   may differ;
-- an *older* member, of release 0.3, posts no such notice. Its final statement is used instead,
-  which has only the hash of the whole model;
+- an *older* member has finished a stored run with 0.3, and posted no such notice. Its final
+  statement is used instead, which has only the hash of the whole model;
 - a model prevails by its members' rounds, so that idle members and late joiners cannot outvote a
   member that has trained. In a tie, the model that was posted first prevails. All members compute
   this from the same notices;

@@ -7,13 +7,12 @@ Rules kept here:
 - it wakes only on `LocalPeer.news`, so the routine messages of a round cost it nothing;
 - a member without a link and without a notice on the topic READY counts as not ready. The
   exceptions are members from which no such notice can be expected (`_silent`);
-- a peer without a learner waits for no member, so it follows only their releases.
+- a peer without a learner waits for no member, so it follows none.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 
 import trio
 
@@ -36,23 +35,17 @@ class MemberWatch:
         notices: Notices,
         board: JobBoard,
         *,
-        older: Callable[[], frozenset[str]],
         has_learner: bool,
     ) -> None:
-        """`older` returns the members whose releases are too old for studies."""
         self._local = local
         self._notices = notices
         self._board = board
-        self._older = older
         self._has_learner = has_learner
         self._stored_run, self._stored_ended = json.loads(local.store.get(ENDED_KEY, '["", []]'))
 
     def begin_run(self) -> None:
-        """Forget what the members did in the last run. Two facts outlast a run: whose releases are
-        too old (`older`), and whose scripts will probably come (`expected`).
-        """
-        members = self._local.members
-        self._local.members = Members(older=members.older, expected=members.expected)
+        """Forget what the members did in the last run, except whose scripts will probably come."""
+        self._local.members = Members(expected=self._local.members.expected)
 
     async def keep(self) -> None:
         """Follow the members, until cancelled."""
@@ -68,7 +61,7 @@ class MemberWatch:
         local = self._local
         posted = self._board.posted
         if posted is None or not self._has_learner:
-            return Members(older=self._older())
+            return Members()
         job = posted.job
         run = posted.run
         notices = self._notices
@@ -86,7 +79,6 @@ class MemberWatch:
         network = Network(
             local.overlay.members.is_live,
             local.trainers.live_others(),
-            self._older(),
             self._silent(job),
         )
         members = members_of(reports, network, before=local.members, now=trio.current_time())
@@ -98,21 +90,15 @@ class MemberWatch:
         """Return the members from which no notice on READY can be expected.
 
         In a large network that is all members, because only a study's sites send it there.
-        Otherwise it is the members with older releases. Members that should be this peer's
-        neighbours are never included, because they report over their links.
+        Members that should be this peer's neighbours are never included, because they report over
+        their links.
         """
         overlay = self._local.overlay
-        is_study = bool(job.study.sites)
-        if not is_study and job.peers_needed <= 1:
-            return frozenset()  # the job waits for no member
-        if self._notices.is_large_network:
-            silent = frozenset(entry.peer_id for entry in overlay.members.live())
-        elif is_study:
-            silent = frozenset()  # older releases cannot read a study, so they are never ready
-        else:
-            silent = self._older()
+        waits_for_members = bool(job.study.sites) or job.peers_needed > 1
+        if not (waits_for_members and self._notices.is_large_network):
+            return frozenset()
         # `graph.wanted` has the members to which this peer should have links.
-        return silent - overlay.graph.wanted if silent else silent
+        return frozenset(entry.peer_id for entry in overlay.members.live()) - overlay.graph.wanted
 
     def _ended_before(self, run: str) -> frozenset[str]:
         """Return the members whose scripts had ended before this daemon restarted, unless they were

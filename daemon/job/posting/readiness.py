@@ -233,8 +233,7 @@ class Readiness:
         """Return the standing of the site whose member is `peer`, and an explanation or ''.
 
         `reason` is the code with which the member has said why it does not train, or ''."""
-        has_reported = peer in flags or bool(reason)
-        if (obstacle := self._obstacle_of(peer, has_reported=has_reported)) is not None:
+        if (obstacle := self._obstacle_of(peer)) is not None:
             return obstacle
         member_flags = flags.get(peer, ReadyFlags())
         # `lacks_members` counts only when every expected site has a member, because the owner of
@@ -252,13 +251,9 @@ class Readiness:
             )
         return Standing.READY, ""
 
-    def _obstacle_of(
-        self, peer: str, *, has_reported: bool
-    ) -> tuple[Standing, Message | str] | None:
+    def _obstacle_of(self, peer: str) -> tuple[Standing, Message | str] | None:
         """Return the standing and explanation of a member whose own flags do not matter: it cannot
         take part, or this peer cannot see its state. Returns None for any other member.
-
-        `has_reported` is true if the member has sent its flags or a reason code for this run.
         """
         local = self._local
         overlay = local.overlay
@@ -267,15 +262,6 @@ class Readiness:
             return Standing.DECLINED if kind == reasons.DECLINED else Standing.WITHDRAWN, ""
         if entry is None or not overlay.members.is_live(peer):
             return Standing.AWAY, ""
-        # `older` has the members whose release seems too old to say whether they are ready. That is
-        # partly a guess, and a notice about this run proves that the member can read the job.
-        if peer in local.members.older and not has_reported:
-            return Standing.TOO_OLD, Message(
-                "its gossipd cannot read a job with a roster",
-                page="its gossipd cannot read a study",
-            )
-        if local.closed_group.is_too_old(peer):
-            return Standing.TOO_OLD, "a closed study needs gossipd 0.4.0"
         if local.is_outside:  # the study is closed, and this peer is none of its sites
             return Standing.NOT_SHOWN, "only the sites of a closed study see each other's states"
         # `entry.learner` says whether the member trains this job. In an added job, that is true

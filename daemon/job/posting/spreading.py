@@ -35,7 +35,7 @@ from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors, MayNotSubmit
 from daemon.job.posting.board import JobBoard, JobRejected
 from daemon.job.posting.consent import Approval, kind_of
-from daemon.job.posting.older_peers import offer_to, unknown_to
+from daemon.job.posting.member_versions import unknown_to
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES, JobOffer, JobRequest, JobState
@@ -61,9 +61,6 @@ APPROVAL_KEYS = (
 PERMITTED = "permitted"  # the store's key for the names from `permit`
 # The store's key for the time and version of the last job that this peer signed.
 LAST_SIGNED = "job_signed"
-# Before this protocol version, data augmentation broke the guarantee ε of differential privacy
-# (`daemon.job.training.failed_epsilon`).
-SECRET_AUGMENTATION_SINCE = 19
 
 
 class JobSpreader:
@@ -101,12 +98,7 @@ class JobSpreader:
         """Return the format in which a new job sends tensors; choose one if the job says "auto"."""
         if job.gossip.wire != "auto":
             return Choice(job.gossip.wire)
-        choice = chosen(job, self._transfer_s(job))
-        overlay = self._local.overlay
-        with_choice = with_wire(job, choice.wire)
-        if any(unknown_to(overlay.version_of(peer), with_choice) for peer in overlay.links):
-            return Choice("fp32", "a neighbour speaks an older protocol version")
-        return choice
+        return chosen(job, self._transfer_s(job))
 
     def _transfer_s(self, job: Job) -> float | None:
         """Return how long a whole model of `job` takes over the slowest link. None unless the
@@ -148,11 +140,6 @@ class JobSpreader:
         overlay = self._local.overlay
         for peer in overlay.links:
             version = overlay.version_of(peer)
-            if version < SECRET_AUGMENTATION_SINCE and job.privacy.active and job.data.augment:
-                raise JobRejected(
-                    f"with data.augment, ε does not hold at {self._local.name_of(peer)}: upgrade"
-                    " gossipd there first, or set data.augment = []"
-                )
             unknown = unknown_to(version, job)
             if not unknown:
                 continue
@@ -368,7 +355,7 @@ class JobSpreader:
             case JobRequest():
                 posted = self.board.posted
                 if posted is not None and not self.board.is_void:
-                    self._offer(peer, posted)
+                    self._local.send(peer, posted.offer)
             case JobOffer():
                 self._accept(peer, note)
 
@@ -433,11 +420,7 @@ class JobSpreader:
     def _send_on(self, posted: PostedJob, *, except_peer: str) -> None:
         for peer in self._local.overlay.links:
             if peer != except_peer:
-                self._offer(peer, posted)
-
-    def _offer(self, peer: str, posted: PostedJob) -> None:
-        version = self._local.overlay.version_of(peer)
-        self._local.send(peer, offer_to(version, posted.job, posted.offer))
+                self._local.send(peer, posted.offer)
 
 
 def _job_entries(posted: PostedJob, *, own: bool) -> dict[str, str]:

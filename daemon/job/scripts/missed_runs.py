@@ -34,7 +34,6 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.run_table import Outcome, job_key
 from gossipd.system.files import remove
 from learner.job.reading import job_from_json
-from learner.job.sections.experiment import EXPERIMENTS_SINCE
 from learner.job.settings import Experiment, Job
 from learner.metadata.checkpoint_metadata import NoCheckpoint, checkpoint_files
 from learner.metadata.final_weights import (
@@ -171,8 +170,7 @@ class MissedRuns:
             return
         leader = posted.brief()["author"]
         for peer in sorted(local.overlay.links, key=lambda peer: (peer != leader, peer)):
-            may_be_asked = peer in local.overlay.links and not local.ignores(peer)
-            if may_be_asked and local.overlay.version_of(peer) >= EXPERIMENTS_SINCE:
+            if peer in local.overlay.links and not local.ignores(peer):
                 yield peer
 
     async def _download(

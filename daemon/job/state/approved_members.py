@@ -24,7 +24,6 @@ from dataclasses import dataclass
 from daemon.job.state.group import Group
 from daemon.storage.job_store import JobStore
 
-SUMS_SINCE = 18  # the protocol version that added secure aggregation
 # How an approval came about: the owner approved or submitted the job, or was not asked.
 APPROVED = "approved"
 UNASKED = "unasked"
@@ -133,11 +132,11 @@ class MemberApprovals:
 
 def able_to_sum(group: Group) -> frozenset[str]:
     """Return the live members of a job's `group` that train, including this peer. Members are left
-    out if their release has no secure aggregation, or cannot link with this one.
+    out if their release cannot link with this one.
     """
-    older = {peer for peer in group.links if group.version_of(peer) < SUMS_SINCE}
-    older |= {conflict.peer for conflict in group.version_conflicts()}
-    return frozenset({entry.peer_id for entry in group.members.live() if entry.learner} - older)
+    incompatible = {conflict.peer for conflict in group.version_conflicts()}
+    learners = {entry.peer_id for entry in group.members.live() if entry.learner}
+    return frozenset(learners - incompatible)
 
 
 def last_sum_entry(members: Iterable[str]) -> dict[str, str]:

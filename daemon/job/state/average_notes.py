@@ -18,11 +18,8 @@ from typing import Annotated
 import msgspec
 
 from daemon.job.state.sum_notes import GroupTerms, Ready, SumState
-from overlay.wire.codec import Packed, since
+from overlay.wire.codec import Packed
 
-AVERAGES_SINCE = 20  # the protocol version that added these messages
-# The protocol version that added reuse of the last group, and fetching of the last mean.
-KEPT_SINCE = 21
 MAX_NAMED = 64  # the most ids in `Named`
 
 Digest = Annotated[str, msgspec.Meta(max_length=32)]
@@ -41,7 +38,7 @@ class AverageStep(Packed, frozen=True, tag="average"):
     number: Number
     layout: Digest
     note: GroupTerms | SumState
-    peers: Annotated[Named, since(KEPT_SINCE)] = None
+    peers: Named = None
 
     def __post_init__(self) -> None:
         ready = self.note.ready if isinstance(self.note, SumState) else None

@@ -22,7 +22,7 @@ import msgspec
 
 from daemon.job.state.group import Graph, Group, MemberTable
 from gossipd.messages import Message, Remedy
-from learner.job.sections.study import CLOSED_SINCE, Study
+from learner.job.sections.study import Study
 from overlay.links.link import Link
 from overlay.wire.entries import Member, MemberEntry
 
@@ -85,11 +85,6 @@ class ClosedGroup:
     def admits(self, peer: str) -> bool:
         """Whether a member may take part in the current job."""
         return not self._sites or peer in self._site_members()
-
-    def is_too_old(self, peer: str) -> bool:
-        """Whether a neighbour's release would forward a closed study's notices to all members."""
-        is_older = peer in self.whole.links and self.whole.version_of(peer) < CLOSED_SINCE
-        return self.is_closed and is_older
 
     def limit_graph(self) -> None:
         """Tell the overlay which members the mixing graph may have now."""

@@ -23,7 +23,6 @@ import hashlib
 import hmac
 import secrets
 import time
-from collections.abc import Callable
 
 import msgspec
 
@@ -144,12 +143,8 @@ def data_digest(store: JobStore, fingerprint: str) -> str:
 class Contribution:
     """Updates the tally as one job trains."""
 
-    def __init__(self, store: JobStore, sees_older: Callable[[], bool]) -> None:
-        """`sees_older` returns whether a neighbour trains the run with a release that signs no
-        statements.
-        """
+    def __init__(self, store: JobStore) -> None:
         self._store = store
-        self._sees_older = sees_older
         self.run = ""
         self.tally: Tally | None = None  # None until a learner has loaded the run
         self._held_out = 0  # the held-out records of the loaded data; `on_steps` enters them
@@ -252,7 +247,7 @@ class Contribution:
         if (tally := self.tally) is None:
             return
         if has_mixed:
-            self._on_received(tally)
+            tally.has_received = True
         if has_mixed and not sits_out:
             tally.unmixed_rounds -= tally.open_rounds
             tally.open_rounds = 0
@@ -282,13 +277,7 @@ class Contribution:
             self.tally = tally
         tally.is_taken = True
         tally.is_replaced = False
-        self._on_received(tally)
-
-    def _on_received(self, tally: Tally) -> None:
         tally.has_received = True
-        # The provenance cannot name a neighbour that signs no statements.
-        if OLDER not in tally.gaps and self._sees_older():
-            self.add_gaps(OLDER)
 
     def on_imported(self) -> None:
         """Note that the owner has imported a model. Before the run's end, that is a gap. After it,

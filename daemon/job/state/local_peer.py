@@ -109,7 +109,7 @@ class LocalPeer:
             progress=self.progress,
             members=lambda: self.members,
         )
-        self.contribution = Contribution(store, self.trainers.has_older_neighbour)
+        self.contribution = Contribution(store)
         self.run_table = RunTable(store)  # the stored outcomes of this job's runs
         # The members that the owner accepts as partners in secure sums.
         self.approvals = MemberApprovals(store, self.able_to_sum)
@@ -180,7 +180,7 @@ class LocalPeer:
         group = self.closed_group
         if not group.is_closed:
             return True
-        return group.admits(peer) and not group.is_too_old(peer) and not self.is_outside
+        return group.admits(peer) and not self.is_outside
 
     def ignores(self, peer: str) -> bool:
         """Whether a member's part in training is not used: it is blocked, or outside the study."""
@@ -229,8 +229,8 @@ class LocalPeer:
     def ends_with_merge(self, job: Job) -> bool:
         """Whether the run ends with the merge. The job's settings or the leader's order can ask for
         it."""
-        # An async job needs both the setting and the order, because older releases ignore the
-        # setting in that mode. The order shows that the leader's release is new enough.
+        # An async job needs both the setting and the order. In a stored run that has no order, the
+        # leader's release ignored the setting.
         if job.training.mode == "async":
             return job.merges and self.merges_for_all
         # `job.merges` is what follows from the settings. The order adds a merge only if
@@ -256,13 +256,10 @@ class LocalPeer:
         leaves through this method."""
         if not self._may_send(peer, note):
             return
-        version = self.overlay.version_of(peer)
-        if isinstance(note, TrainState):
-            note = note.for_version(version)
-            # An ignored neighbour cannot fetch the initial weights, so it gets no hash of them.
-            if note.first_sha256 and self.ignores(peer):
-                note = msgspec.structs.replace(note, first_sha256="")
-        body = NOTES.encode(note, version)
+        # An ignored neighbour cannot fetch the initial weights, so it gets no hash of them.
+        if isinstance(note, TrainState) and note.first_sha256 and self.ignores(peer):
+            note = msgspec.structs.replace(note, first_sha256="")
+        body = NOTES.encode(note, self.overlay.version_of(peer))
         self._record_note(peer, note, len(body))
         self.overlay.send_note(peer, body)
 

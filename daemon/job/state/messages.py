@@ -20,15 +20,11 @@ import msgspec
 from daemon.job.life import State
 from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.sum_notes import GroupTerms, SumState
-from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, WHOLE
+from gossipd.inputs.preparation import BY_RECORD, SAME_INPUTS, WHOLE
 from gossipd.script.model.frozen import agree
 from learner.job.damping import UNDAMPED
 from learner.job.sections.plan import (
-    JOINT_MODEL_SINCE,
     MAX_FIXED_ROUNDS,
-    OUTER_RULE_SINCE,
-    PLANS_SINCE,
-    SLICES_SINCE,
 )
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
@@ -43,23 +39,10 @@ BLINDING_SINCE = 26  # the protocol version from which small tensors are compare
 # A prefix of `TrainState.facts` in a run that an earlier release began without comparing that
 # digest. Peers then mix their models even if their digests differ.
 LENIENT = "~"
-# Each …_SINCE is the first protocol version with that feature.
-MERGES_SINCE = 15
-JOBS_SINCE = 17
-PREPARATION_SINCE = 18
-FREEZING_SINCE = 18
-SIZES_SINCE = 18
-JOINT_SINCE = 18
-STATEMENTS_SINCE = 19
-LINES_SINCE = 19
-IDLE_SINCE = 20
-RECEIPTS_SINCE = 22
-FETCHES_SINCE = 22
-TRAINING_SINCE = 26
+TRAINING_SINCE = 26  # the protocol version that added the fields `training`
 STATES = tuple(state.value for state in State)
 # Only neighbours see this state: the sender makes no progress, and rounds go on without it.
 STALLED = "stalled"
-STALLS_SINCE = 20
 _STATE_BY_NAME = {state.value: state for state in State} | {STALLED: State.STOPPED}
 
 
@@ -118,7 +101,7 @@ class TrainState(Packed, frozen=True, tag="train"):
       `starting`, it refers to the model that is being loaded.
     - `training`: the sum of the model's rounds over their owners (`learner.slices.training`).
     - `company`: the recent mean number of peers that train together with the sender, including
-      itself; 0 if it is not sent. After a network split, it helps to decide which side follows.
+      itself; 0 if not known yet. After a network split, it helps to decide which side follows.
     - `is_spent`: with an all-or-nothing exchange, true if the sender adds no more updates, because
       its script has ended or its privacy budget is used up.
 
@@ -136,8 +119,7 @@ class TrainState(Packed, frozen=True, tag="train"):
       meaning of the inputs; '' if there is nothing to compare.
     - `meaning`: a script's facts as a list, so that they can be compared one by one; or ''.
     - `preparation`: the version of the sender's preparation; 0 while it is not known.
-    - `depends_on_preparation`: whether another version would give other inputs; None if it is not
-      sent.
+    - `depends_on_preparation`: whether another version would give other inputs.
     - `has_converted_colours`: whether the sender has pictures whose pixels differ between the
       preparations 2 (AS_SEEN) and 3 (BY_RECORD).
 
@@ -155,17 +137,17 @@ class TrainState(Packed, frozen=True, tag="train"):
     layout_text: str
     samples: int
     trained: int = 0
-    company: Annotated[float, since(13)] = 0.0
-    facts: Annotated[str, since(13)] = ""
-    preparation: Annotated[int, since(PREPARATION_SINCE)] = 0
-    depends_on_preparation: Annotated[bool | None, since(PREPARATION_SINCE)] = None
-    frozen: Annotated[str, since(FREEZING_SINCE)] = ""
-    freezing: Annotated[int, since(FREEZING_SINCE)] = 0
-    has_converted_colours: Annotated[bool, since(PREPARATION_SINCE)] = False
-    meaning: Annotated[str, since(FREEZING_SINCE)] = ""
-    is_spent: Annotated[bool, since(JOINT_SINCE)] = False
-    fetched_bytes: Annotated[int, since(FETCHES_SINCE)] = 0
-    first_sha256: Annotated[str, since(FETCHES_SINCE)] = ""
+    company: float = 0.0
+    facts: str = ""
+    preparation: int = 0
+    depends_on_preparation: bool = False
+    frozen: str = ""
+    freezing: int = 0
+    has_converted_colours: bool = False
+    meaning: str = ""
+    is_spent: bool = False
+    fetched_bytes: int = 0
+    first_sha256: str = ""
     large_frozen: Annotated[str, since(BLINDING_SINCE)] = ""
     training: Annotated[Count, since(TRAINING_SINCE)] = 0
 
@@ -229,36 +211,6 @@ class TrainState(Packed, frozen=True, tag="train"):
         differ = len(equivalent_versions - {0}) > 1
         return not (differ and (self.depends_on_preparation or other.depends_on_preparation))
 
-    def from_version(self, version: int) -> TrainState:
-        """Fill in `preparation` and `freezing`, if the sender's protocol `version` is too old to
-        send them. Such a version has only one possible value for each.
-        """
-        if version >= PREPARATION_SINCE:
-            return self
-        preparation = _only_preparation(version)
-        return msgspec.structs.replace(self, preparation=preparation, freezing=AS_RELEASED)
-
-    def for_version(self, version: int) -> TrainState:
-        """Return this state as it is sent to a peer with this protocol `version`.
-
-        An older peer must not mix a model that was trained with another preparation, but it cannot
-        compare preparations. So it gets a changed `layout`, which makes it refuse the model and
-        show the difference to its owner.
-        """
-        # An older peer would refuse the unknown state STALLED.
-        if self.state == STALLED and version < STALLS_SINCE:
-            return msgspec.structs.replace(self, state="paused").for_version(version)
-        # A newer peer compares preparations itself, and an untrained model suits any inputs.
-        if version >= PREPARATION_SINCE or not self.trained:
-            return self
-        # `from_version` gives this state with the preparation that the older peer must have.
-        if self.prepares_like(self.from_version(version)):
-            return self
-        text = f"data of preparation {self.preparation} (upgrade gossipd), {self.layout_text}"
-        return msgspec.structs.replace(
-            self, layout=f"{self.layout}/{self.preparation}", layout_text=text[:128]
-        )
-
     def has_inputs_of(self, other: TrainState) -> bool:
         """Whether the inputs of both models are the same, as far as they are known."""
         own_digest, other_digest = (state.facts.removeprefix(LENIENT) for state in (self, other))
@@ -286,8 +238,8 @@ class Announce(Packed, frozen=True, tag="round"):
     - `lag`: how many of the last rounds added no training step to the message; 0 unless the sender
       is idle (`learner.job.lags`).
     - `form`: how the message is encoded, in a job with a plan (`exchange.plans.planner`).
-    - `optimizer`, `damping`, `rate_share`, `distance`: how a sender of 0.7.0 scales its learning
-      rate. They are not read. With these defaults, such a partner leaves its rate alone.
+    - `optimizer`, `damping`, `rate_share`, `distance`: not read. They hold their places in the
+      array.
     - `change_damping`: the sender's damping (`learner.job.damping`).
     - `training`: as in `TrainState`, before this round's turn.
     """
@@ -297,15 +249,15 @@ class Announce(Packed, frozen=True, tag="round"):
     pair: str
     degree: int
     epoch: int = 0
-    around: Annotated[float, since(SIZES_SINCE)] = 0.0
-    line_s: Annotated[float, since(LINES_SINCE)] = 0.0
-    lag: Annotated[int, since(IDLE_SINCE)] = 0
-    form: Annotated[str, msgspec.Meta(max_length=64), since(PLANS_SINCE)] = ""
-    optimizer: Annotated[str, msgspec.Meta(max_length=16), since(JOINT_MODEL_SINCE)] = ""
-    damping: Annotated[float, msgspec.Meta(ge=0, le=1), since(JOINT_MODEL_SINCE)] = 0.0
-    rate_share: Annotated[float, msgspec.Meta(ge=0, le=1), since(JOINT_MODEL_SINCE)] = 0.0
-    distance: Annotated[int, msgspec.Meta(ge=0, le=1000), since(JOINT_MODEL_SINCE)] = 0
-    change_damping: Annotated[float, msgspec.Meta(ge=0), since(OUTER_RULE_SINCE)] = UNDAMPED
+    around: float = 0.0
+    line_s: float = 0.0
+    lag: int = 0
+    form: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    optimizer: Annotated[str, msgspec.Meta(max_length=16)] = ""
+    damping: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
+    rate_share: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
+    distance: Annotated[int, msgspec.Meta(ge=0, le=1000)] = 0
+    change_damping: Annotated[float, msgspec.Meta(ge=0)] = UNDAMPED
     training: Annotated[Count, since(TRAINING_SINCE)] = 0
 
     def __post_init__(self) -> None:
@@ -335,7 +287,7 @@ class Passed(Packed, frozen=True, tag="passed"):
 
 class Receipt(Packed, frozen=True, tag="receipt"):
     """The sender mixes the receiver's message of round `round`, and will not fetch it again. Only
-    for large messages, and since RECEIPTS_SINCE."""
+    for large messages."""
 
     run: str
     round: int
@@ -346,7 +298,7 @@ class Receipt(Packed, frozen=True, tag="receipt"):
 
 class Conditions(Packed, frozen=True, tag="conditions"):
     """The sender's measurements and state, from which the peers compute the plan for exchange
-    number `round` (`exchange.plans.planner`). Since PLANS_SINCE.
+    number `round` (`exchange.plans.planner`).
 
     - `span`: how many rounds the sender's turn covers.
     - `overlap`: how many steps the sender will take during the exchange.
@@ -363,7 +315,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     - `wants_copies`: whether the sender would send changes to such copies.
     - `lacks_kernels`: whether the sender cannot load numba, and so needs whole messages.
     - `partners`: the members that train with the sender, by the beginnings of their ids.
-    - `refused`: sent by 0.7.0, and not read.
+    - `refused`: not read. It holds its place in the array.
     - `unlinked`: the members to which the sender has needed a link for a minute, in vain.
     - `max_s`, `min_rate`: the sender's longest recent turn, and its lowest bytes per second in a
       turn. Members wait for each other, so the sender's turn includes the time of the slowest one.
@@ -384,13 +336,13 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     copies: dict[str, Annotated[str, msgspec.Meta(max_length=64)]]
     wants_copies: bool
     whole_work_s: float = 0.0
-    lacks_kernels: Annotated[bool, since(JOINT_MODEL_SINCE)] = False
-    partners: Annotated[tuple[str, ...], since(JOINT_MODEL_SINCE)] = ()
-    refused: Annotated[tuple[str, ...], since(JOINT_MODEL_SINCE)] = ()
-    unlinked: Annotated[tuple[str, ...], since(JOINT_MODEL_SINCE)] = ()
-    max_s: Annotated[float, msgspec.Meta(ge=0), since(JOINT_MODEL_SINCE)] = 0.0
-    min_rate: Annotated[float, msgspec.Meta(ge=0), since(JOINT_MODEL_SINCE)] = 0.0
-    wants_whole: Annotated[bool, since(SLICES_SINCE)] = False
+    lacks_kernels: bool = False
+    partners: tuple[str, ...] = ()
+    refused: tuple[str, ...] = ()
+    unlinked: tuple[str, ...] = ()
+    max_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+    min_rate: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+    wants_whole: bool = False
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)
@@ -403,7 +355,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
 
 
 class InHistory(Packed, frozen=True, tag="history"):
-    """The sender's `status` in the sliced exchange (`learner.slices`). Since SLICES_SINCE.
+    """The sender's `status` in the sliced exchange (`learner.slices`).
 
     `blocked` has the live members that its owner has blocked, and `unlinked` is as in
     `Conditions`. Both have the beginnings of ids.
@@ -434,7 +386,7 @@ class Have(Packed, frozen=True, tag="have"):
     run: str
     round: int
     over: bool = False
-    share: Annotated[float, since(14)] = HALF
+    share: float = HALF
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)
@@ -444,7 +396,7 @@ class Have(Packed, frozen=True, tag="have"):
 
 class MergeStep(Packed, frozen=True, tag="merge"):
     """Announces that the sender's model for exchange number `step` of the merge
-    (`daemon.job.merging`) can be fetched. Since MERGES_SINCE.
+    (`daemon.job.merging`) can be fetched.
 
     - `sketch`: a few numbers computed from the model, by which the receiver checks whether its own
       model differs.
@@ -456,8 +408,8 @@ class MergeStep(Packed, frozen=True, tag="merge"):
     run: str
     step: int
     sketch: Annotated[tuple[float, ...], msgspec.Meta(max_length=8)]
-    records: Annotated[float, since(SIZES_SINCE)] = 0.0
-    digest: Annotated[str, msgspec.Meta(max_length=64), since(STATEMENTS_SINCE)] = ""
+    records: float = 0.0
+    digest: Annotated[str, msgspec.Meta(max_length=64)] = ""
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.step)
@@ -467,8 +419,7 @@ class MergeStep(Packed, frozen=True, tag="merge"):
 
 
 class Fetched(Packed, frozen=True, tag="fetched"):
-    """The sender has the receiver's model for exchange number `step` of the merge. Since
-    MERGES_SINCE."""
+    """The sender has the receiver's model for exchange number `step` of the merge."""
 
     run: str
     step: int
@@ -574,7 +525,7 @@ class NoticePage(Packed, frozen=True, tag="notices!"):
 
 class InJob(Packed, frozen=True, tag="in"):
     """An envelope for a note about an added job. `job` is that job's id, and `body` is the encoded
-    note. Since JOBS_SINCE.
+    note.
     """
 
     job: str
@@ -609,11 +560,6 @@ Note = (
 )
 
 NOTES = Codec(Note | AverageNote, max_bytes=MAX_NOTE_BYTES)
-
-
-def _only_preparation(protocol_version: int) -> int:
-    """Return the preparation of a peer whose protocol version is too old to name it."""
-    return AS_STORED if protocol_version <= 12 else AS_SEEN
 
 
 def _check_round(run: str, number: int) -> None:

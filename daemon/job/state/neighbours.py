@@ -524,11 +524,8 @@ class View:
 
 
 def _has_run_ahead_alone(state: TrainState) -> bool:
-    """Whether a peer of protocol version 12 has finished without partners.
-
-    Such a peer does not repeat the rounds in which it is cut off, so its round number says nothing
-    about the others. It is recognized by sending no group size (`company`).
-    """
+    """Whether a peer has finished without partners, and does not know the size of its group
+    (`company`), as after a restart. Its round number says nothing about the others."""
     return not state.company and state.life is State.FINISHED_ALONE
 
 

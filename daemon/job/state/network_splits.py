@@ -42,7 +42,7 @@ def leads(
     ahead = round - my_round
     if abs(ahead) <= lead:
         return False
-    if not size:  # protocol version 12 does not report it
+    if not size:  # the neighbour has trained no round since its start
         return ahead > 0
     is_far = abs(ahead) > max(FAR_FRACTION * rounds, MAX_NEAR_ROUNDS)
     if ahead > 0:

@@ -27,7 +27,6 @@ class Standing(enum.StrEnum):
     DECLINED = "has declined"
     OUTSIDE = "not in the study"
     TWICE = "has two members"
-    TOO_OLD = "needs an upgrade"
     NOT_APPROVED = "has not approved"
     MISFIT = "data do not fit"
     NOT_LINKED = "not linked"

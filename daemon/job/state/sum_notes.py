@@ -5,7 +5,7 @@ it.
 
 Each note tells a state, not a change, and replaces the sender's last note of its kind. So a note
 that was lost with a link is simply sent again. `GroupTerms` change rarely; a `SumState` changes
-with each step of a round, and is small. Both exist since protocol version 18.
+with each step of a round, and is small.
 """
 
 from __future__ import annotations
@@ -15,8 +15,7 @@ from typing import Annotated
 import msgspec
 
 from learner.job.damping import UNDAMPED
-from learner.job.sections.plan import MAX_FIXED_ROUNDS, OUTER_RULE_SINCE
-from learner.job.secure_sums import SUM_PLANS_SINCE
+from learner.job.sections.plan import MAX_FIXED_ROUNDS
 from learner.protocol.sums import KEY_BYTES, MAX_TENSOR_EXPONENTS
 from overlay.wire.codec import Packed, since
 
@@ -71,10 +70,10 @@ class Ready(Packed, frozen=True):
     weight: float
     exponents: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_EXPONENTS)]
     counts: bool = True
-    damping: Annotated[float, msgspec.Meta(ge=0), since(OUTER_RULE_SINCE)] = UNDAMPED
-    max_span: Annotated[int, msgspec.Meta(ge=1, le=MAX_FIXED_ROUNDS), since(SUM_PLANS_SINCE)] = 1
-    steps_s: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIME_S), since(SUM_PLANS_SINCE)] = 0.0
-    sum_s: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIME_S), since(SUM_PLANS_SINCE)] = 0.0
+    damping: Annotated[float, msgspec.Meta(ge=0)] = UNDAMPED
+    max_span: Annotated[int, msgspec.Meta(ge=1, le=MAX_FIXED_ROUNDS)] = 1
+    steps_s: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIME_S)] = 0.0
+    sum_s: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIME_S)] = 0.0
     tensor_exponents: Annotated[TensorExponents | None, since(TENSOR_EXPONENTS_SINCE)] = None
 
     def __post_init__(self) -> None:
@@ -144,7 +143,7 @@ class SumState(Packed, frozen=True, tag="standing"):
     sum_digest: str = ""
     has_masked: bool = False
     summed: str = ""
-    span: Annotated[int, msgspec.Meta(ge=0, le=MAX_FIXED_ROUNDS), since(SUM_PLANS_SINCE)] = 1
+    span: Annotated[int, msgspec.Meta(ge=0, le=MAX_FIXED_ROUNDS)] = 1
 
     def __post_init__(self) -> None:
         _check_texts(self.run, self.ids_digest, self.sum_digest, self.summed)

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from daemon.job.life import State
 from daemon.job.members import Members
 from daemon.job.state.group import Group
-from daemon.job.state.messages import STATEMENTS_SINCE
 from daemon.job.state.neighbours import View
 from daemon.job.state.progress import Progress
 from daemon.job.state.trust import Trust
@@ -88,16 +87,6 @@ class Trainers:
         """Whether a neighbour has said that it is ready for this run."""
         state = self._view.state(peer)
         return state is not None and state.run == self._progress.run and self._view.is_ready(peer)
-
-    def has_older_neighbour(self) -> bool:
-        """Whether a neighbour has this run's model, but a release too old to sign a statement."""
-        return any(
-            peer in self._overlay.links
-            and self._overlay.version_of(peer) < STATEMENTS_SINCE
-            and state.run == self._progress.run
-            and state.life.gives_model
-            for peer, state in self._view.states().items()
-        )
 
     def version_conflict(self) -> str:
         """Say which member with a learner cannot link because of its protocol version, and which

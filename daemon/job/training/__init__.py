@@ -6,7 +6,5 @@ sets the activity that the job's status shows.
 
 - A *place* is the right to run a learner. A peer may have more jobs than places.
 - The *first weights* are those from which all scripts of a new run start.
-- A run *gives way* when it is submitted again with the algorithm dpsgd in place of scaffold, so
-  that a member with an older release can take part.
 - The *extension* is the study package's work in a job, such as its totals.
 """

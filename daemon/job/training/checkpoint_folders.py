@@ -32,7 +32,8 @@ from learner.metadata.checkpoint_metadata import (
 )
 from learner.schema import SchemaError
 
-# The store's key for the last run that gave way (`daemon.job.training.defaults`).
+# The store's key for the last run that *gave way*: a release up to 0.8.0 submitted it again with
+# dpsgd in place of scaffold.
 GAVE_WAY = "gave_way"
 OWN_MODEL = (
     "this job would continue run {run}, in which each member has trained its own model. With secure"

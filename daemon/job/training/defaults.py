@@ -3,67 +3,44 @@
 The choice is between scaffold and plain dpsgd; `learner.job.defaults` has the rule. If the job does
 not say how to send its models either, it gets a plan.
 
-The chosen algorithm is written into the posted job, which then looks like any other job. So an
-older release can read it, if it uses dpsgd. The leader sends all else about the choice separately,
-as a `Choice` in a notice on the topic DEFAULTS. It says, for example, which settings the file *left
-open* for gossipd to choose.
+The chosen algorithm is written into the posted job, which then looks like any other job. The leader
+sends all else about the choice separately, as a `Choice` in a notice on the topic DEFAULTS. It
+says, for example, which settings the file *left open* for gossipd to choose.
 
 Rules kept here:
 - a copy of the current job leaves the same settings open as the current job, except the settings
   whose values it changes. Scripts and `job.repeat` submit such copies;
-- the leader's script changes the choice only before the run has trained;
-- if a member with an older release joins a run that got scaffold by default, the run gives way.
-  Before the leader submits it again, its notice says so, and each peer saves every round. After
-  its own last save, the leader begins no turn. The new run then goes on at the same round;
-- a run does not give way while the job is paused, stopped or unapproved here, because a submission
-  would end these states. A run with totals does not give way once it has begun, because the totals
-  would be lost.
+- the leader's script changes the choice only before the run has trained.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
-from typing import Any, Protocol
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, field
+from typing import Any
 
-import trio
-
-from daemon.job.posting.authors import MayNotSubmit
-from daemon.job.posting.board import JobBoard, JobRejected
+from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
-from daemon.job.posting.older_peers import unknown_to
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state import topics
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import Codec
-from daemon.job.training.checkpoint_folders import GAVE_WAY, SavedRun
-from daemon.storage.store import StoreFailed
+from daemon.job.training.checkpoint_folders import SavedRun
 from gossipd.printable import printable
 from gossipd.script.runs.run_length import IS_FLOWER
 from learner.job.algorithms import SCAFFOLD
 from learner.job.defaults import (
     NAME,
-    TOO_OLD,
     WEIGHTING,
     ScriptTraits,
     choose,
     open_keys,
-    without_correction,
 )
 from learner.job.lengths import LENGTH_KEYS, WrittenLength
 from learner.job.plans import EARLIER_MAX_OWNERS, MAX_OWNERS, leaves_graph, may_plan_turns
-from learner.job.sections.plan import OUTER_RULE_SINCE
 from learner.job.settings import Job
-from learner.metadata.totals import has_totals
-from overlay.transport.websocket import open_unwrapping_nursery
 
-# A change of a member's release does not wake the tasks of an added job, so poll.
-POLL_S = 1.0
-# A guess at how long the other peers need to hear that a run gives way, and to save a small model.
-# A peer that is later takes its neighbours' model, as after a crash.
-SAVE_S = 2.0
-RETRY_S = 60.0
 MAX_REASON = 300  # characters
 
 
@@ -74,12 +51,12 @@ class Choice:
     - `keys`: the settings of [algorithm] that gossipd has chosen.
     - `reason`: why the run does not use scaffold; '' if there is no such reason.
     - `script`: what the leader's script has reported about itself.
-    - `gives_way`: true if the run is about to be replaced by a run with dpsgd.
+    - `gives_way`: always false. 0.8.0 reads no choice without this key.
     - `plans`: true if models are sent as with the setting `plan.auto`.
     - `length`: what the leader's file says about a run's length. None from release 0.5.0, which
       does not send it.
     - `mixes_with_all`: true if a small network mixes all with all (`learner.job.plans`).
-    - `scales_steps`: all releases since 0.7.0 set it. That release scales learning rates only then.
+    - `scales_steps`: false only in a choice that was made before 0.7.0.
     - `max_owners`: the most peers that keep one joint model.
     """
 
@@ -121,7 +98,6 @@ def _decode(text: str) -> Choice:
             keys=tuple(key for key in (NAME, WEIGHTING) if key in table["keys"]),
             reason=printable(str(table["reason"])[:MAX_REASON]),
             script=ScriptTraits(str(script["uncorrected"]), bool(script["has_samples"])),
-            gives_way=bool(table["gives_way"]),
             plans=bool(table.get("plans")),  # release 0.5.0 does not send this key
             length=_decode_length(table.get("length")),
             mixes_with_all=bool(table.get("mixes_with_all")),
@@ -133,14 +109,6 @@ def _decode(text: str) -> Choice:
 
 
 DEFAULTS = topics.DEFAULTS.with_codec(Codec(_encode, _decode))
-Post = Callable[[Job, Choice], Awaitable[PostedJob]]
-
-
-class Training(Protocol):
-    """What a run that gives way needs of the supervisor."""
-
-    async def save(self) -> None: ...
-    async def hold_back_rounds(self) -> None: ...
 
 
 def choice_of(notices: Notices, posted: PostedJob | None) -> Choice | None:
@@ -165,18 +133,10 @@ def has_plan(notices: Notices, posted: PostedJob) -> bool:
 class Defaults:
     """The choices for one job of the network."""
 
-    def __init__(
-        self,
-        local: LocalPeer,
-        notices: Notices,
-        board: JobBoard,
-        protocols: Callable[[], Mapping[str, int]],
-    ) -> None:
-        """`protocols` returns the protocol versions of the network's live members, by id."""
+    def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard) -> None:
         self._local = local
         self._notices = notices
         self._board = board
-        self._protocols = protocols
 
     def current(self) -> Choice | None:
         """Return the choice for the current run; None if the leader has announced none."""
@@ -224,16 +184,7 @@ class Defaults:
                 return job, last_choice
         if NAME not in open_settings:
             return job, Choice(mixes_with_all=is_graph_open and job.plan.auto, scales_steps=True)
-        # With dpsgd, earlier releases do not tell their owners that partners learn `samples`.
-        has_older = any(version < OUTER_RULE_SINCE for version in self._protocols().values())
-        keeps_equal_weights = bool(traits.uncorrected) and has_older
-        job, reason = choose(
-            job,
-            open_settings,
-            script=replace(traits, has_samples=False) if keeps_equal_weights else traits,
-            earlier=self._last_trained(runs),
-            older_member=self._older_member(job, is_relevant=lambda peer: True),
-        )
+        job, reason = choose(job, open_settings, script=traits, earlier=self._last_trained(runs))
         # Scripts for the Flower framework get no plan. They are recognized by `uncorrected`, the
         # reason that a script gives if it cannot use scaffold.
         wants_plan = wants_plan and may_plan_turns(job) and traits.uncorrected != IS_FLOWER
@@ -274,107 +225,6 @@ class Defaults:
             return posted.job
         saved_jobs = (saved.job for saved in _with_rounds(runs))
         return next((job for job in saved_jobs if job is not None and job.trains_script), None)
-
-    def _older_member(self, job: Job, *, is_relevant: Callable[[str], bool]) -> str:
-        """Return the name of a member whose release cannot read `job` with scaffold, or ''. Only
-        members for which `is_relevant(peer)` is true are considered.
-        """
-        with_scaffold = replace(job, algorithm=replace(job.algorithm, name=SCAFFOLD))
-        protocols = self._protocols()
-        too_old = {
-            version for version in set(protocols.values()) if unknown_to(version, with_scaffold)
-        }
-        for peer in sorted(protocols):
-            if protocols[peer] in too_old and is_relevant(peer):
-                return self._local.name_of(peer)
-        return ""
-
-    # A member with an older release joins.
-
-    async def keep(self, training: Training, post: Post) -> None:
-        """Let a run give way to dpsgd when that is due, until cancelled. `post` submits a job."""
-        while True:
-            posted = self._board.posted
-            choice = self.current()
-            uses_scaffold = posted is not None and posted.job.algorithm.name == SCAFFOLD
-            # Only a run for which gossipd has chosen scaffold can give way.
-            if posted is None or choice is None or not (uses_scaffold and choice.keys):
-                await self._local.news()
-            # This peer is the leader.
-            elif posted.run == self._board.own_run:
-                if member := self._excluded_member(posted):
-                    await self._give_way(posted, choice, member, training, post)
-                await trio.sleep(POLL_S)
-            # Another peer is the leader, and has announced that the run gives way. GAVE_WAY in the
-            # store lets the next run continue this one, although its algorithm differs.
-            elif choice.gives_way:
-                self._local.remember({GAVE_WAY: posted.run})
-                await self._save_each_round(posted, choice, training)
-            else:
-                await self._local.news()
-
-    async def _save_each_round(self, posted: PostedJob, choice: Choice, training: Training) -> None:
-        """Save a checkpoint after each round while the run gives way. Training goes on until the
-        new job arrives, and all peers have to continue from the same round.
-        """
-        local = self._local
-        saved_round = None
-        while local.progress.run == posted.run and self.current() == choice:
-            if saved_round == local.progress.position.round:
-                await local.changed()
-            else:
-                saved_round = local.progress.position.round
-                await training.save()
-
-    def _excluded_member(self, posted: PostedJob) -> str:
-        """Return the name of a member that would train but is too old for scaffold. Returns '' if
-        there is none, or if the run must not give way now."""
-        local = self._local
-        if local.paused_for_all or local.stopped_for_all or self._board.unapproved:
-            return ""
-        if has_totals(posted.job) and self._has_begun(posted):
-            return ""
-
-        def would_train(peer: str) -> bool:
-            entry = local.overlay.members.get(peer)
-            # An added job's table lacks the members that have not joined it yet. They may train.
-            has_learner = entry is None or entry.learner
-            return has_learner and local.closed_group.admits(peer)
-
-        return self._older_member(posted.job, is_relevant=would_train)
-
-    async def _give_way(
-        self, posted: PostedJob, choice: Choice, member: str, training: Training, post: Post
-    ) -> None:
-        """Submit the job again with dpsgd, for the older `member`."""
-        self.announce(posted, replace(choice, gives_way=True))
-        self._local.remember({GAVE_WAY: posted.run})
-        if self._has_begun(posted):
-            await trio.sleep(SAVE_S)
-        try:
-            # Storing the new job takes time, and turns after the save would be lost.
-            async with open_unwrapping_nursery() as nursery:
-                nursery.start_soon(training.hold_back_rounds)
-                await training.save()
-                await self._post_without_correction(posted, choice, member, post)
-                nursery.cancel_scope.cancel()
-        except (MayNotSubmit, JobRejected, StoreFailed) as error:
-            reason = f"{member} needs this job with dpsgd, which cannot be submitted: {error}"
-            self._local.report("job.ignored", {"reason": reason})
-            await trio.sleep(RETRY_S)
-
-    async def _post_without_correction(
-        self, posted: PostedJob, choice: Choice, member: str, post: Post
-    ) -> None:
-        # Things may have changed during the wait: another job may have been submitted, or the older
-        # member may be gone.
-        if self._local.progress.run != posted.run:
-            return
-        if not self._excluded_member(posted):
-            self.announce(posted, replace(choice, gives_way=False))
-            return
-        job = without_correction(posted.job, choice.keys)
-        await post(job, replace(choice, reason=TOO_OLD.format(member), gives_way=False))
 
 
 def in_words(job: Job, choice: Choice | None) -> str:

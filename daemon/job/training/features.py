@@ -30,7 +30,6 @@ from daemon.config.settings import Config
 from daemon.job.life import STARTING, Activity, State
 from daemon.job.processes.reach import features_folder
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import FETCHES_SINCE
 from daemon.job.state.progress import Features
 from daemon.job.state.roster import in_words, missing
 from daemon.job.state.waiting import MIN_RATE
@@ -165,8 +164,7 @@ class FirstRound:
         deadlines = {}
         for peer, fetched_bytes in fetching.items():
             deadline = self._fetching_since[peer] + FIRST_WEIGHTS_S
-            reports_bytes = local.overlay.version_of(peer) >= FETCHES_SINCE
-            is_measured = reports_bytes and not self._max_byzantine
+            is_measured = not self._max_byzantine
             if is_measured:
                 size_bytes = min(fetched_bytes, local.progress.model.size_bytes)
                 deadline += size_bytes * len(local.overlay.links) / MIN_RATE

@@ -9,8 +9,6 @@ Rules kept here:
 - the leader's script is awaited for LEADER_S, and as long as training could not begin anyway;
 - if a neighbour has already begun to train, it is the donor, even for the leader. It would not
   change its model any more;
-- releases before LEADER_SINCE always take the member with the lowest id as the donor. A peer does
-  the same if the leader is its neighbour and runs such a release;
 - with possible Byzantine neighbours, no peer's weights are taken. The scripts then have to start
   from the same weights by themselves;
 - with an all-or-nothing exchange, a script's own weights are used only when enough scripts are
@@ -38,7 +36,6 @@ from learner.job.settings import Job
 from learner.protocol.messages import HashModel, ModelHashed, ScriptTold, TellScript
 from overlay.wire.entries import State as MemberState
 
-LEADER_SINCE = 18  # the first protocol version that prefers the leader's weights
 # How long to wait for the leader's script. A guess at how long a script needs to load a pretrained
 # model and its data. The leader may have no script.
 LEADER_S = 120.0
@@ -85,7 +82,7 @@ class FirstWeights:
     def goes_first(self, peer: str) -> bool:
         """Whether a neighbour's model wins over this peer's, if both begin at the same time."""
         involves_leader = self._job.trains_script and self._leader in (peer, self._me)
-        if involves_leader and self._local.overlay.version_of(peer) >= LEADER_SINCE:
+        if involves_leader:
             return peer == self._leader
         return peer < self._me  # the lower id wins
 
@@ -240,8 +237,6 @@ class FirstWeights:
         }
         # First the cases in which the leader cannot be the donor.
         if leader is None or leader not in learner_ids or local.trust.blocks(leader):
-            return ""
-        if leader in overlay.links and overlay.version_of(leader) < LEADER_SINCE:
             return ""
         state = states.get(leader)
         if state is not None and state.layout and leader not in ready:

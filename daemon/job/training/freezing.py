@@ -11,8 +11,7 @@ Rules kept here:
 - a job that names a version uses it. For a job with a base, the version makes no difference;
 - a trained run keeps its version. A checkpoint that names no version comes from an earlier release,
   and has AS_RELEASED;
-- a new run takes the version of the model that it continues, or else the version of its neighbours,
-  because peers of earlier releases know only AS_RELEASED.
+- a new run takes the version of the model that it continues, or else the version of its neighbours.
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ import trio
 
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import FREEZING_SINCE
 from daemon.job.training.bootstrap import STATES_S, all_states_known
 from daemon.job.training.checkpoint_folders import SavedRun
 from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Model
@@ -57,10 +55,9 @@ async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) 
     votes = [state.freezing for state in states_in_run if state.trained and state.freezing]
     if votes:
         return max((AS_RELEASED, BY_OUTPUTS), key=votes.count)
-    # No trained neighbour names a version. Take the old one only if a neighbour needs or uses it.
-    has_older = any(local.overlay.version_of(peer) < FREEZING_SINCE for peer in states)
+    # No trained neighbour names a version. Take the old one only if a neighbour uses it.
     uses_first_version = any(state.freezing == AS_RELEASED for state in states_in_run)
-    return AS_RELEASED if has_older or uses_first_version else BY_OUTPUTS
+    return AS_RELEASED if uses_first_version else BY_OUTPUTS
 
 
 def refusal(local: LocalPeer, model: Model) -> str:
@@ -72,10 +69,8 @@ def refusal(local: LocalPeer, model: Model) -> str:
     # begin with random weights, unless the job names a base.
     has_body = model.name in ("mlp", "cnn", "table") and model.options.get("hidden") not in (0, [])
     has_random_body = (has_body or model.name.startswith("torchvision:")) and not model.base
-    overlay = local.overlay
-    has_older = any(overlay.version_of(peer) < FREEZING_SINCE for peer in overlay.links)
     # The old version is not refused, so that jobs of earlier releases can go on.
-    uses_old_version = has_older or AS_RELEASED in (model.freezing, local.progress.model.freezing)
+    uses_old_version = AS_RELEASED in (model.freezing, local.progress.model.freezing)
     return model.random_body() if has_random_body and model.freezes and not uses_old_version else ""
 
 

@@ -2,7 +2,7 @@
 
 A job waits for people if someone has to approve it, join it, start a daemon or a script, repair
 their data, or end a pause. It then gives up its place if another job wants it. Its status has
-`gives_way` set, which is unrelated to a run that gives way to dpsgd.
+`gives_way` set.
 
 Rules kept here:
 - the decision does not depend on a running learner. Otherwise a job that has just given up its

@@ -13,7 +13,7 @@ Rules kept here:
 - for a run of an earlier release, the version is inferred from what that release stored. If that is
   not possible, and the version matters for this peer's data, the owner is asked;
 - a new run takes the version of the model that it continues. A peer without a model takes its
-  neighbours' version, because a trained model or an older release ties them to it.
+  neighbours' version, because a trained model ties them to it.
 """
 
 from __future__ import annotations
@@ -158,14 +158,14 @@ def of_neighbours(
     if it keeps its own version.
 
     It adopts a version if all neighbours that are tied to one agree, and they are more than
-    `max_byzantine`. A neighbour is tied if it has a trained model, runs an older release (which
-    does not send `depends_on_preparation`), or has chosen another version than the default.
+    `max_byzantine`. A neighbour is tied if it has a trained model, or has chosen another version
+    than the default.
     """
     versions = [
         state.preparation
         for state in states
         if state.run == own_state.run and state.layout and state.preparation in VERSIONS
-        if state.trained or state.depends_on_preparation is None or state.preparation != UNNAMED
+        if state.trained or state.preparation != UNNAMED
     ]
     is_agreed = len(set(versions)) == 1 and len(versions) > max_byzantine
     return versions[0] if is_agreed and versions[0] != own_state.preparation else UNKNOWN
@@ -180,8 +180,7 @@ def difference(name: str, peer_version: int, own_version: int) -> Message:
         f" {own_version}, so their models are not mixed",
         Remedy(
             f"take the version with which the run began: gossipctl train prepare {peer_version}"
-            f" here, or gossipctl train prepare {own_version} at {name}"
-            " (it needs gossipd 0.2 or later)",
+            f" here, or gossipctl train prepare {own_version} at {name}",
             page=f"{ASK_OPERATOR} to choose the version with which the run began",
         ),
         page=f"{name} prepares its data in another way, so your models are not mixed",

@@ -360,11 +360,6 @@ class Run:
             raise FetchFailed(f"the learner has no model to give: {error}") from None
         return taken.round, vector
 
-    async def hold_back_rounds(self) -> None:
-        """Let the current turn end, but no further one begin, until cancelled."""
-        async with self._round_lock:  # tasks get the lock in the order in which they ask
-            await trio.sleep_forever()
-
     async def _import(self, path: str, file: Path) -> Imported:
         """Replace the model by that in `file`. `path` is the name that the owner is shown."""
         local = self._local

@@ -248,11 +248,6 @@ class Supervisor:
             reason = f"the learner does not answer; saved is round {progress.checkpoint.round or 0}"
             self._local.report("checkpoint.skipped", {"reason": reason})
 
-    async def hold_back_rounds(self) -> None:
-        """If a run is loaded, let no further turn of it begin, until cancelled."""
-        if self.current is not None:
-            await self.current.hold_back_rounds()
-
     async def finish_script(self, reason: str) -> None:
         """Tell the training script that it is finished. If this daemon has started the script, end
         the script after it had time to save.

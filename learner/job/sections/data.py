@@ -26,14 +26,12 @@ class Data:
         " what its columns mean), npz:PATH, or package.module:factory (called with data.options;"
         " returns x, y or x, y, x_test, y_test, or a torch Dataset for training and perhaps one for"
         " tests)",
-        values_since={"own": 13, "fashion-mnist": 23, "cifar10": 23},
     )
     target: str = setting(
         tasks.DEFAULT,
         f"what the model predicts for a sample: {', '.join(_PREDICTED[:-1])} or {_PREDICTED[-1]}",
         choices=tasks.TASKS.keys(),
         since=12,
-        values_since={"survival": 18, "amount": 19},
     )
     download: bool = setting(
         False, "allow torchvision to download a data set that is not on disk", continues=True
@@ -108,7 +106,6 @@ class Data:
         " brightness (by up to 20 %)",
         choices=AUGMENTATIONS,
         since=12,
-        values_since={"shift": 18},
     )
     groups: tuple[str, ...] = setting(
         (),
@@ -125,13 +122,7 @@ class Data:
         minimum=0,
         maximum=preparations.NEWEST,
         since=18,
-        values_since={
-            preparations.WHOLE: 19,
-            preparations.REDUCED: 19,
-            preparations.SPACED: 21,
-            preparations.SUBHEADINGS: 23,
-            preparations.CHECKED: 26,
-        },
+        values_since={preparations.CHECKED: 26},
     )
 
     @property

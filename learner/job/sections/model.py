@@ -28,7 +28,6 @@ class Model:
         " per part, in options.start), package.module:factory, or FILE.py:factory, whose text the"
         " job brings along;"
         " a factory is called with (input_shape, classes, **options) and returns a torch Module",
-        values_since={"table": 18, "convnet": 18},
     )
     options: dict[str, Any] = setting(
         {}, "keyword arguments for the model, such as {hidden = [128]} for mlp"

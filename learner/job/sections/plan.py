@@ -6,10 +6,6 @@ from dataclasses import dataclass
 
 from learner.schema import setting
 
-PLANS_SINCE = 22  # the protocol version
-JOINT_MODEL_SINCE = 23  # the version from which a small network keeps one joint model
-OUTER_RULE_SINCE = 24  # the version with `learner.algorithms.scaffold_outer`
-SLICES_SINCE = 25  # the version with `learner.slices`. Earlier versions get whole models
 MAX_BITS = 8.0
 MAX_FIXED_ROUNDS = 100
 
@@ -23,7 +19,7 @@ class PlanSettings:
         "gossipd chooses bits and rounds from the measured times of steps and transfers."
         " A job for scripts has this unless it names its algorithm, gossip.wire,"
         " training.local_steps, training.delay or a key of this section",
-        since=PLANS_SINCE,
+        since=22,
         continues=True,
     )
     bits: float = setting(
@@ -31,7 +27,7 @@ class PlanSettings:
         "a fixed plan: send compressed changes, with about so many bits a weight; 0: whole models",
         minimum=0,
         maximum=MAX_BITS,
-        since=PLANS_SINCE,
+        since=22,
         continues=True,
     )
     rounds: int = setting(
@@ -39,7 +35,7 @@ class PlanSettings:
         "a fixed plan for scripts: the rounds between two exchanges",
         minimum=1,
         maximum=MAX_FIXED_ROUNDS,
-        since=PLANS_SINCE,
+        since=22,
         continues=True,
     )
     overlap: int = setting(
@@ -47,7 +43,7 @@ class PlanSettings:
         "a fixed plan for scripts: the steps that are taken during an exchange",
         minimum=0,
         maximum=1_000_000,
-        since=PLANS_SINCE,
+        since=22,
         continues=True,
     )
 

@@ -6,11 +6,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from learner.job.sections.study import STUDIES_SINCE
 from learner.schema import setting
 
-QUESTIONS_SINCE = 20  # the protocol version that added `compare` and the settings after it
-_setting = partial(setting, since=STUDIES_SINCE)
+_setting = partial(setting, since=19)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +31,7 @@ class Statistics:
         {},
         'the value with which a category\'s others are compared, as in {ward = "north"}; default:'
         " its first",
-        since=STUDIES_SINCE,
+        since=19,
     )
     site_effects: bool = _setting(
         True, "an intercept for each site; cox is stratified by site in any case"
@@ -59,19 +57,19 @@ class Statistics:
         "",
         "the input whose values (arms) are compared: Table 1 and curves are by arm, and the crude"
         " estimate stands beside the adjusted one",
-        since=QUESTIONS_SINCE,
+        since=20,
     )
     exposure: str = setting(
         "",
         "for poisson, the numeric input with each row's time at risk or expected count; it is an"
         " offset, and no term",
-        since=QUESTIONS_SINCE,
+        since=20,
     )
     entry: str = setting(
         "",
         "for cox, the numeric input with the time from which a row is at risk (late entry, or the"
         " start of start/stop rows); it is no term",
-        since=QUESTIONS_SINCE,
+        since=20,
     )
     least_records: int = setting(
         0,
@@ -79,5 +77,5 @@ class Statistics:
         " it holds only if each owner expressly approves it. 0: do not ask",
         minimum=0,
         maximum=1_000_000,
-        since=QUESTIONS_SINCE,
+        since=20,
     )

@@ -8,9 +8,6 @@ from dataclasses import dataclass
 
 from learner.schema import Problem, setting, suggestion
 
-# The protocol versions that added studies, and closed studies.
-STUDIES_SINCE = 19
-CLOSED_SINCE = 20
 MAX_SITES = 64
 MAX_SITE_NAME = 64  # characters of an organization's name in a certificate (RFC 5280)
 MAX_TEXTS = {"title": 200, "purpose": 2000, "contact": 200}  # characters
@@ -20,23 +17,23 @@ MAX_TEXTS = {"title": 200, "purpose": 2000, "contact": 200}  # characters
 class Study:
     """What owners read before they approve, and the sites that train (gossipd manual studies)."""
 
-    title: str = setting("", "what the study asks, in a line", since=STUDIES_SINCE, continues=True)
+    title: str = setting("", "what the study asks, in a line", since=19, continues=True)
     purpose: str = setting(
         "", "why the records are used; owners read it before they approve",
-        since=STUDIES_SINCE, continues=True,
+        since=19, continues=True,
     )  # fmt: skip
-    contact: str = setting("", "whom owners can ask", since=STUDIES_SINCE, continues=True)
+    contact: str = setting("", "whom owners can ask", since=19, continues=True)
     sites: tuple[str, ...] = setting(
         (),
         "the roster: the first round waits for all these institutions. The first is the founder's;"
         " the others join with gossipctl invite --site NAME",
-        since=STUDIES_SINCE,
+        since=19,
         continues=True,
     )
     without: tuple[str, ...] = setting(
         (),
         "sites of the roster for which this version does not wait; gossipctl job begin sets it",
-        since=STUDIES_SINCE,
+        since=19,
         continues=True,
     )
     evaluation: str = setting(
@@ -44,13 +41,13 @@ class Study:
         "after training, evaluate on all sites' records together: held-out, or cross-validation"
         " (five folds, and each site left out once; for tables and frozen bases)",
         choices=("none", "held-out", "cross-validation"),
-        since=STUDIES_SINCE,
+        since=19,
     )
     closed: bool = setting(
         False,
-        "only the sites train, and get models, totals and notices about them; every site needs"
-        " gossipd 0.4.0. Otherwise any member of the network can train and get the weights",
-        since=CLOSED_SINCE,
+        "only the sites train, and get models, totals and notices about them."
+        " Otherwise any member of the network can train and get the weights",
+        since=20,
         continues=True,
     )
 

@@ -7,7 +7,6 @@ import pytest
 
 from daemon.job.members import Members, Network, Reports, members_of
 from daemon.job.posting.consent import Approval
-from daemon.job.posting.older_peers import unknown_to
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.scripts.experiments import template_digest
 from daemon.job.state.messages import Proof
@@ -84,11 +83,6 @@ def test_an_approval_covers_the_other_runs_with_its_values(approved, job, is_cov
 def test_a_job_with_a_malformed_experiment_is_refused(experiment):
     with pytest.raises(SchemaError, match="experiment"):
         script_job(experiment=experiment)
-
-
-def test_only_a_job_with_an_experiment_needs_new_partners():
-    assert not unknown_to(20, script_job())
-    assert "experiment.run" in unknown_to(20, run_of())
 
 
 @pytest.mark.parametrize(

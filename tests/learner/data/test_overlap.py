@@ -6,7 +6,6 @@ from dataclasses import replace
 import pytest
 import torch
 
-from daemon.job.posting.older_peers import unknown_to
 from gossipd_study.results.comparison.tuning import folds_of
 from learner.data.dataset import Dataset, load_job
 from learner.data.partition import parts_of, report, split, take
@@ -130,9 +129,7 @@ def test_what_does_not_go_with_overlap_is_refused(partition, more, words):
         job_with({"overlap": True, **partition}, **more)
 
 
-def test_only_jobs_that_use_it_have_it_in_their_text_and_need_new_peers():
+def test_only_jobs_that_use_it_have_it_in_their_text():
     assert "overlap" not in json.loads(Job().to_json())["partition"]
     job = job_with({"overlap": True})
     assert job_from_json(job.to_json(), source="a peer") == job
-    assert "partition.overlap" in unknown_to(17, job)
-    assert unknown_to(18, job) == []

@@ -5,7 +5,6 @@ import msgspec
 import pytest
 
 from cli.job_files import job_in
-from daemon.job.posting.older_peers import unknown_to
 from gossipd.bases import libraries, storage
 from gossipd.messages import Message
 from gossipd.system.private import is_private
@@ -106,10 +105,9 @@ def test_settings_that_do_not_go_with_the_base(tmp_path, kind, model, data, reas
         job_from_table({"model": model, "data": data}, source="job")
 
 
-def test_the_text_of_a_job_keeps_what_is_trained_and_older_peers_are_known(base):
+def test_the_text_of_a_job_keeps_what_is_trained(base):
     job = job_from_table({"model": model_table(base, trained="all")}, source="job")
     assert job_from_table(json.loads(job.to_json()), source="job") == job
-    assert {"model.base", "model.pinned"} <= {*unknown_to(17, job)}
     assert not {"base", "pinned", "trained"} & json.loads(Job().to_json())["model"].keys()
 
 

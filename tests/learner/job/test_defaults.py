@@ -76,13 +76,10 @@ def test_a_job_whose_checks_refuse_scaffold_gets_dpsgd(sections, word):
     assert word in reason
 
 
-def test_so_does_one_with_a_script_or_a_member_that_cannot_correct():
+def test_so_does_one_with_a_script_that_cannot_correct():
     *algorithm, reason = chosen(script_job(), ScriptTraits("no optimizer", has_samples=True))
     assert algorithm == ["dpsgd", "samples"]
     assert "no optimizer" in reason
-    *algorithm, reason = chosen(script_job(), older_member="ann")
-    assert algorithm == ["dpsgd", "equal"]
-    assert "ann" in reason
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from daemon.job.posting.older_peers import unknown_to
 from gossipd.tasks.metrics import metrics_of
 from learner import lab
 from learner.errors import LearnerError
@@ -22,8 +21,7 @@ def job_of(data, by="loss", **more):
 @pytest.mark.parametrize("data", [{"columns": COLUMNS}, VALUES])
 def test_the_best_model_may_be_chosen_by_each_metric(data):
     for name in metrics_of(job_of(data).data.task):
-        assert f"training.best_by={name}" in unknown_to(17, job_of(data, name))
-        assert unknown_to(18, job_of(data, name)) == []
+        assert job_of(data, name).training.best_by == name
 
 
 @pytest.mark.parametrize(

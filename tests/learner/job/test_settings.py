@@ -4,7 +4,7 @@ import json
 import pytest
 
 from learner.job.algorithms import TRAITS, Traits, those
-from learner.job.combinations import added_in_13, weakness
+from learner.job.combinations import weakness
 from learner.job.data_sources import check_source
 from learner.job.reading import MAX_JOB_BYTES, job_from_json, job_from_table, job_from_toml
 from learner.job.references import is_code_reference
@@ -518,10 +518,7 @@ def test_short_messages_go_with_all_algorithms_that_mix_in_lockstep(name):
     model = "" if name != "consensus" else 'model.name = "linear"\n'
     text = f'algorithm = "{name}"\n{model}gossip.wire = "int8"'
     job = job_from_toml(text, source="x")
-    new = (
-        [] if name in ("dpsgd", "qg-dsgdm", "scaffold") else [f"gossip.wire with algorithm {name}"]
-    )
-    assert added_in_13(job) == new
+    assert job.gossip.wire == "int8"
 
 
 def test_a_job_that_works_badly_says_so():

@@ -4,7 +4,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from daemon.job.posting.older_peers import unknown_to
 from learner.job import sizes
 from learner.job.reading import job_from_table
 from learner.schema import SchemaError
@@ -80,9 +79,3 @@ def test_where_records_cannot_count_the_same_the_job_is_refused(table, reason):
     with pytest.raises(SchemaError, match=reason) as refused:
         job_of(**table)
     assert 'algorithm.weighting = "equal"' in str(refused.value)
-
-
-@pytest.mark.parametrize("version", [12, 13, 17])
-def test_older_peers_only_weigh_records_by_push_sum(version):
-    assert unknown_to(version, job_of()) == ["algorithm.weighting=samples with qg-dsgdm"]
-    assert unknown_to(version, job_of("sgp")) == unknown_to(18, job_of()) == []

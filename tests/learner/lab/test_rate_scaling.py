@@ -5,7 +5,6 @@ import dataclasses
 import pytest
 import torch
 
-from daemon.job.posting.older_peers import unknown_to
 from learner.job.reading import job_from_table
 from learner.job.settings import Optimizer
 from learner.lab.run import run
@@ -57,7 +56,7 @@ def test_it_is_refused_where_it_cannot_apply(table, reason):
         job_from_table({**table, "optimizer": {"scaling": "sqrt"}}, source="test")
 
 
-def test_only_a_job_that_uses_it_is_new_to_earlier_releases(small_job):
+def test_only_a_job_that_uses_it_has_it_in_its_text(small_job):
     assert "scaling" not in small_job.to_json()
     scaled = dataclasses.replace(small_job, optimizer=Optimizer(scaling="sqrt"))
-    assert unknown_to(17, scaled) == ["optimizer.scaling"]
+    assert "scaling" in scaled.to_json()

@@ -6,7 +6,7 @@ import pytest
 
 from daemon.job.monitors.choice import score
 from daemon.job.posting.board import JobRejected
-from daemon.job.posting.older_peers import unknown_to
+from daemon.job.posting.member_versions import unknown_to
 from daemon.job.state.round_result import RoundResult
 from learner.job.reading import job_from_table
 from learner.schema import SchemaError

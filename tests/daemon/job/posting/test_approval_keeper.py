@@ -7,10 +7,6 @@ import pytest
 
 from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
-from daemon.job.posting.board import JobBoard
-from daemon.job.posting.older_peers import UPGRADE, offer_to
-from learner.job.reading import job_from_table
-from learner.job.settings import Job
 from overlay.identity.ids import id_of_key
 
 ASKED = {"learner": {"approve": "always"}}
@@ -167,11 +163,3 @@ async def test_the_owner_can_refuse_all_other_jobs_also_running_and_added_ones(p
         assert a.progress.learner_pid is None
         require(a, False)
         await a.until(lambda: not a.job.posted.refused and a.progress.state != "failed")
-
-
-def test_an_earlier_release_gets_advice_in_place_of_the_job():
-    job = job_from_table(secure(), source="")
-    offer = JobBoard(()).proposal(job).offer
-    assert offer_to(18, job, offer) == offer
-    assert UPGRADE in offer_to(17, job, offer).text
-    assert offer_to(17, Job(), offer) == offer

@@ -19,9 +19,9 @@ COLUMNS = {
 class Neighbour:
     """The overlay of a peer with one neighbour, which has these attachments."""
 
-    def __init__(self, given, version=13):
+    def __init__(self, given):
         self.links = {"other": None}
-        self.given, self.version_of = given, lambda peer: version
+        self.given = given
         self.requests = 0
 
     async def fetch(self, peer, scope, stream, number, *, check, progress):

@@ -54,11 +54,3 @@ async def test_what_is_no_version_of_this_incarnation_is_not_shown(peers, monkey
         b.job.notices.post(PROGRAM.name, text.format(now=now, before=now - 1))
         await a.until(lambda: list(a.job.notices.newest(PROGRAM.name)))
         assert known(a) == {a.id: VERSION}
-
-
-async def test_a_neighbour_of_an_earlier_protocol_has_the_version_of_the_earlier_releases(peers):
-    async with peers() as start:
-        a, b = await start("a"), await start("b")
-        await linked(a, b)
-        a.overlay.links[b.id].version = 17
-        assert known(a)[b.id] == "0.1.0"

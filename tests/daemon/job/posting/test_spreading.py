@@ -191,21 +191,14 @@ async def test_changing_the_accepted_roles_requests_the_neighbours_jobs(make_pee
 
 
 @pytest.mark.parametrize(
-    ("version", "speed", "wire", "reason"),
-    [
-        (15, None, "int8", "not known yet"),
-        (15, 100_000.0, "sparse", "10 s over the slowest line"),
-        (14, 100_000.0, "fp32", "older protocol version"),
-    ],
+    ("speed", "wire", "reason"),
+    [(None, "int8", "not known yet"), (100_000.0, "sparse", "10 s over the slowest line")],
 )
-async def test_a_new_job_gets_a_wire_format_that_suits_the_line_and_all_neighbours(
-    make_peer, version, speed, wire, reason
-):
+async def test_a_new_job_gets_a_wire_format_that_suits_the_line(make_peer, speed, wire, reason):
     peer = make_peer("author", "issuer")
     job = Job(gossip=Gossip(wire="auto"), training=Training(local_steps=20))
     await peer.jobs.submit(Job())
     peer.overlay.links = {"b": SimpleNamespace(speeds=SimpleNamespace(sent=speed))}
-    peer.overlay.version_of = lambda _: version
     peer.jobs._local.progress.model.size_bytes = 1_000_000
     choice = peer.jobs.wire_for(job)
     assert choice.wire == wire

@@ -55,7 +55,7 @@ def test_the_weight_0_means_absent_unless_a_rule_has_chosen_it(sections, expecte
 
 
 def test_a_round_in_which_the_own_change_was_not_counted_stays_unmixed():
-    contribution = Contribution(None, lambda: False)
+    contribution = Contribution(None)
     contribution.tally = Tally()
     for number, sits_out in enumerate([False, True, False], start=1):
         contribution.on_steps(number, 10)
@@ -78,7 +78,7 @@ def test_a_round_in_which_the_own_change_was_not_counted_stays_unmixed():
     ],
 )
 def test_each_try_of_a_round_that_stays_in_the_model_counts_once(turns, rounds, unmixed, repeated):
-    contribution = Contribution(None, lambda: False)
+    contribution = Contribution(None)
     tally = contribution.tally = Tally(last_round=4)
     is_repeat = False
     for number, span, end in turns:

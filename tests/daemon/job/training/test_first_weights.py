@@ -7,7 +7,6 @@ import pytest
 import trio
 
 from daemon.job.posting.posted_job import PostedJob
-from daemon.job.state.messages import NOTES
 from daemon.job.training import features, first_weights
 from learner.job.reading import job_from_table
 from tests.daemon.test_scripts import SHORT, script_job, script_of
@@ -186,7 +185,6 @@ async def test_a_peer_that_has_the_first_weights_does_not_fetch_them(peers, netw
         await other.until(lambda: other.progress.state.is_active)
         state = leader.local.train_state()
         assert state.first_sha256
-        assert not NOTES.decode(NOTES.encode(state, 21)).first_sha256
         for peer, script in zip((other, leader), scripts, strict=True):
             assert await final_value(peer, script) == 100 - STEPS
         assert not other.saw("train.bootstrapped")
@@ -204,16 +202,3 @@ async def test_a_job_with_privacy_hashes_no_first_weights(peers, privacy):
         job = job_from_table(table, source="test")
         first = first_weights.FirstWeights(local, None, run="1-a", job=job, leader=None)
         assert await first._hash() == ""
-
-
-async def test_an_older_founder_is_not_awaited(peers, network, monkeypatch):
-    """It would itself wait for the lowest id."""
-    monkeypatch.setattr(first_weights, "LEADER_SINCE", 1000)
-    async with peers() as start:
-        leader, other = await network(start)
-        script_of(other, 0)
-        late = script_of(leader, 100)
-        await leader.job.spreader.submit(script_job(min_peers=2))
-        await other.until_state("waiting")
-        assert await final_value(leader, late) == -STEPS
-        assert "who had begun before this script attached" in leader.progress.start.first_weights

@@ -7,12 +7,10 @@ import pytest
 
 from daemon.job.exchange.sums import events
 from daemon.job.exchange.sums.events import Cause, GiveUp, MaskForGroup, Send
-from daemon.job.posting.older_peers import unknown_to
 from daemon.job.state.messages import NOTES
 from daemon.job.state.sum_notes import ANY_SPAN, Joint, SumState
 from learner.job.plans import may_have_plan, may_plan_turns
 from learner.job.reading import job_from_table
-from learner.job.secure_sums import SUM_PLANS_SINCE
 from learner.schema import SchemaError
 from overlay.wire.codec import WireError
 from tests.daemon.job.exchange.sums.test_agreement import machine_of_a, ready, tell
@@ -67,18 +65,6 @@ def test_a_turn_that_is_too_long_is_given_up_before_its_key_is_sent(span_of_c, m
     assert machine.span == 2
 
 
-def test_an_older_release_gets_no_times_and_asks_for_single_rounds():
-    planned = msgspec.structs.replace(ready("c"), max_span=4, steps_s=1.0, sum_s=9.0)
-    note = SumState("r", FIRST, ready=planned, span=4)
-    assert NOTES.decode(NOTES.encode(note, SUM_PLANS_SINCE)) == note
-    older = NOTES.decode(NOTES.encode(note, SUM_PLANS_SINCE - 1))
-    assert (older.ready, older.ready.max_span) == (ready("c"), 1)
-    machine = machine_among(b=4, c=4)
-    offer(machine, 4)
-    assert machine.handle(events.Received("c", older), 0.0)[0].cause is Cause.SHORTER_TURN
-    assert machine.span == 1
-
-
 @pytest.mark.parametrize(
     "fields", [{"max_span": 0}, {"steps_s": -1.0}, {"sum_s": math.nan}, {"sum_s": math.inf}]
 )
@@ -92,10 +78,6 @@ def test_a_secure_script_may_plan_its_turns_but_not_compress():
     job = job_from_table(SECURE, source="test")
     assert may_plan_turns(job)
     assert not may_have_plan(job)
-    assert not unknown_to(SUM_PLANS_SINCE - 1, job)
-    named = job_from_table(SECURE | {"plan": {"auto": True}}, source="test")
-    assert unknown_to(SUM_PLANS_SINCE - 1, named) == ["plan.auto with secure aggregation"]
-    assert not unknown_to(SUM_PLANS_SINCE, named)
 
 
 @pytest.mark.parametrize(

@@ -5,32 +5,38 @@ import dataclasses
 import pytest
 
 from cli.control.members import members
-from daemon.advice import older_members
 from daemon.advice.doctor import examine
 from daemon.advice.headline import headline
 from daemon.catalogue import Terms
 from daemon.job.life import State, Status
 from daemon.job.posting import member_versions
+from daemon.job.posting.board import JobRejected
 from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.state.messages import JobOffer, Proof
+from daemon.version import VERSION
+from gossipd.inputs.preparation import CHECKED
 from gossipd.messages import Message
 from learner.job.settings import Privacy
+from overlay.wire.messages import OLDEST_RELEASE, OLDEST_VERSION
 from tests.daemon.test_session import linked, training
 
-NEEDS = "bob does not train: its gossipd is too old for this job, which needs an upgrade to {} or"
+NEEDS = (
+    "bob does not train: its gossipd is too old for this job, which needs an upgrade to"
+    f" {VERSION} or"
+)
 
 
 @pytest.fixture
 def job(small_job):
-    """With a setting of protocol version 18."""
-    optimizer = dataclasses.replace(small_job.optimizer, penalty=0.1)
-    return training(dataclasses.replace(small_job, optimizer=optimizer), min_peers=2)
+    """With a value that the last release does not know."""
+    data = dataclasses.replace(small_job.data, preparation=CHECKED)
+    return training(dataclasses.replace(small_job, data=data), min_peers=2)
 
 
 @pytest.fixture
 def join_old(monkeypatch):
-    """join_old(start, a, protocol): bob joins, takes no job, and tells no version."""
+    """join_old(start, a): bob joins with the last release, takes no job, and tells no version."""
     tell, on_note = MemberVersions.announce, JobSpreader.on_note
 
     def is_old(part):
@@ -43,11 +49,11 @@ def join_old(monkeypatch):
     monkeypatch.setattr(MemberVersions, "announce", tell_if_new)
     monkeypatch.setattr(JobSpreader, "on_note", lambda s, *note: is_old(s) or on_note(s, *note))
 
-    async def join(start, a, protocol):
+    async def join(start, a):
         bob = await start("bob")
         await linked(a, bob)
         speaks = a.overlay.version_of
-        a.overlay.version_of = lambda peer: protocol if peer == bob.id else speaks(peer)
+        a.overlay.version_of = lambda peer: OLDEST_VERSION if peer == bob.id else speaks(peer)
         return bob
 
     return join
@@ -70,19 +76,19 @@ async def test_status_members_and_doctor_name_it(peers, job, join_old, is_secure
         a = await start("a", job=job)
         await a.until_state("waiting")
         assert "Invite others" in headline(a.node, a.job).advice
-        await join_old(start, a, 17)
-        said, needs = headline(a.node, a.job), NEEDS.format("0.2.0")
-        assert needs in said.sentence
+        await join_old(start, a)
+        said = headline(a.node, a.job)
+        assert NEEDS in said.sentence
         assert said.advice == "Ask its owner to upgrade gossipd at bob."
-        assert findings(a) == [("problem", f"{needs} later")]
-        assert needs in members(await a.call("overlay.members"))
+        assert findings(a) == [("problem", f"{NEEDS} later")]
+        assert NEEDS in members(await a.call("overlay.members"))
 
 
 async def test_it_hides_no_other_trouble(peers, job, join_old):
     async with peers() as start:
         a = await start("a", job=job)
         await a.until_state("waiting")
-        await join_old(start, a, 17)
+        await join_old(start, a)
         progress = a.job.local.progress
         progress.status = Status(State.TRAINING)
         assert "bob does not train" in headline(a.node, a.job).sentence
@@ -95,65 +101,45 @@ async def test_it_hides_no_other_trouble(peers, job, join_old):
 async def test_a_member_that_can_read_the_job_is_not_named(peers, small_job, join_old):
     async with peers() as start:
         a = await start("a", job=training(small_job, min_peers=2))
-        await join_old(start, a, 17)
+        await join_old(start, a)
         assert not findings(a)
 
 
-@pytest.mark.parametrize(("protocol", "is_new_setting"), [(17, True), (16, False)])
-async def test_it_is_named_for_an_added_job(
-    peers, small_job, job, join_old, protocol, is_new_setting
-):
+async def test_it_is_named_for_an_added_job(peers, job, join_old):
     async with peers() as start:
         a = await start("a")
-        settings = job if is_new_setting else training(small_job, min_peers=2)
-        added = await a.catalogue.add(dataclasses.replace(settings, name="second"), Terms())
+        added = await a.catalogue.add(dataclasses.replace(job, name="second"), Terms())
         await a.until(lambda: added.local.progress.state == "waiting")
-        await join_old(start, a, 18)
-        a.overlay.version_of = lambda peer: protocol
-        needs = NEEDS.format("0.2.0")
-        assert needs in headline(a.node, added).sentence
-        assert f"in 'second', {needs}" in headline(a.node, a.job).sentence
-        assert needs in members(await a.call("overlay.members", about=added))
+        await join_old(start, a)
+        assert NEEDS in headline(a.node, added).sentence
+        assert f"in 'second', {NEEDS}" in headline(a.node, a.job).sentence
+        assert NEEDS in members(await a.call("overlay.members", about=added))
         added.local.progress.status = Status(
             State.TRAINING
         )  # its owner may not want this job at all
-        assert findings(a, added) == [("note", f"{needs} later")]
-
-
-async def test_a_former_neighbour_is_named_until_it_restarts(peers, job, join_old, monkeypatch):
-    async with peers() as start:
-        a = await start("a", job=job)
-        bob = await join_old(start, a, 17)
-        a.catalogue.versions._remember_links()
-        with monkeypatch.context() as patch:
-            patch.setattr(type(a.overlay), "links", {})
-            assert list(older_members.too_old(a.node, a.job)) == [bob.id]
-            assert a.catalogue.versions.known()[bob.id] == "0.1.0"
-        before = a.overlay.members.get(bob.id).incarnation
-        del a.overlay.version_of
-        bob.overlay.describe_me(part=1)
-        await a.until(lambda: a.overlay.members.get(bob.id).incarnation > before)
-        with monkeypatch.context() as patch:
-            patch.setattr(type(a.overlay), "links", {})
-            ((state, found),) = findings(a)
-            assert state == "note"
-            assert found.startswith("bob has not told its version; if that is 0.1.0, its gossipd")
-            patch.setattr(member_versions, "MAX_PROGRAMS", 1)  # versions are not passed on
-            assert not findings(a)
+        assert findings(a, added) == [("note", f"{NEEDS} later")]
 
 
 async def test_a_distant_member_is_named_by_the_version_that_it_tells(peers, job, monkeypatch):
-    monkeypatch.setattr(member_versions, "VERSION", "0.2.0")
+    monkeypatch.setattr(member_versions, "VERSION", OLDEST_RELEASE)
     async with peers() as start:
         a, bob = await start("a", job=job), await start("bob")
         await a.until(lambda: a.catalogue.versions.known().get(bob.id))
         with monkeypatch.context() as patch:
             patch.setattr(type(a.overlay), "links", {})
-            assert not findings(a)
-            patch.setattr(older_members, "PROTOCOL_VERSION", 19)
-            patch.setattr(older_members, "unknown_to", lambda *_: ["a setting of version 19"])
+            patch.setattr(member_versions, "VERSION", VERSION)  # only bob is older
             ((_, found),) = findings(a)
-            assert NEEDS.format("0.3.0") in found
+            assert NEEDS in found
+
+
+async def test_a_job_that_a_neighbour_cannot_read_is_not_submitted(peers, job, join_old):
+    async with peers() as start:
+        a = await start("a")
+        await join_old(start, a)
+        with pytest.raises(JobRejected, match="upgrade gossipd at bob first") as refused:
+            await a.job.spreader.submit(job)
+        assert "does not have data.preparation=8" in str(refused.value)
+        assert a.job.board.posted is None
 
 
 async def test_a_peer_that_cannot_read_the_job_does_not_say_that_there_is_none(peers):
