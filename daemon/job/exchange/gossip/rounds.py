@@ -550,7 +550,7 @@ class RoundExchange(Exchange):
             )
             if stream is None or self._inbox.has_asked(peer, number, stream):
                 continue
-            if self.waits.is_slow(peer):
+            if peer not in overlay.links or self.waits.is_slow(peer):
                 continue
             if view.may_announce(peer, self._run, number) or view.offers(peer, number):
                 self._inbox.ask(peer, number, stream)

@@ -109,7 +109,7 @@ class ConditionsExchange:
         # The graph may be stale.
         learners = {*local.overlay.graph.learners(), *self._partners.near()}
         for peer in peers:
-            if peer in learners and not local.ignores(peer):
+            if peer in learners and peer in local.overlay.links and not local.ignores(peer):
                 local.send(peer, self._notes.own)
                 self._informed.add(peer)
             else:

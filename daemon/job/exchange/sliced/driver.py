@@ -113,7 +113,8 @@ class Driver:
         working = set()
         for peer, state in view.states().items():
             note = view.history(peer)
-            if not (state.run == own_state.run and own_state.fits(state)):
+            is_known = note is not None or peer in local.overlay.links
+            if not (is_known and state.run == own_state.run and own_state.fits(state)):
                 continue
             name = short(peer)
             statuses[name] = OUTSIDE if note is None else note.status
