@@ -12,7 +12,7 @@ import safetensors
 import safetensors.torch
 from sklearn.datasets import load_digits
 
-from daemon.job.state.messages import TrainState
+from daemon.job.state.messages import NOTES, TrainState
 from daemon.job.training import preparation
 from learner.job.settings import Data, Optimizer, Partition
 from learner.metadata.checkpoint_metadata import MEANING, checkpoint_files
@@ -163,6 +163,11 @@ def state(version, depends, trained=5):
 )
 def test_versions_must_be_equal_where_they_make_a_difference(theirs, mine_depends, fits):
     assert state(2, mine_depends).fits(theirs) is fits
+
+
+def test_the_state_of_a_peer_of_0_8_0_without_a_job_is_read():
+    fields = ["train", "", "idle", 0, "", "", 0, 0, 0.0, "", 0, None]
+    assert NOTES.decode(msgspec.msgpack.encode(fields)) == TrainState("", "idle", 0, "", "", 0)
 
 
 def test_versions_2_and_3_differ_only_for_pictures_with_a_ground_or_a_profile():
