@@ -119,8 +119,8 @@ class TrainState(Packed, frozen=True, tag="train"):
       meaning of the inputs; '' if there is nothing to compare.
     - `meaning`: a script's facts as a list, so that they can be compared one by one; or ''.
     - `preparation`: the version of the sender's preparation; 0 while it is not known.
-    - `depends_on_preparation`: whether another version would give other inputs; None if the
-      sender has no job.
+    - `depends_on_preparation`: whether another version would give other inputs; None until the
+      sender has loaded its data.
     - `has_converted_colours`: whether the sender has pictures whose pixels differ between the
       preparations 2 (AS_SEEN) and 3 (BY_RECORD).
 
