@@ -15,8 +15,8 @@ import torch
 from torch import Tensor
 
 from learner.exchange.level_code import LevelCode
-from learner.exchange.peer import GossipExchange
 from learner.exchange.planned_messages import by_block
+from learner.exchange.rounds.peer import GossipExchange
 from learner.job.plans import Turn
 from learner.job.reading import job_from_table
 from learner.kernels.blocks import Blocks

@@ -1,13 +1,13 @@
 """The numbers of an exchange: how a message is encoded, and how messages are mixed.
 
-Start reading at `interface`, and then at `peer`. The daemon does the sending. Each way to exchange
-has a folder:
-- `gossip`: whole messages among neighbours, in rounds and in the merge;
+Start reading at `interface`, and then at `rounds.peer`, which chooses among the first three ways.
+The daemon does the sending. Each way to exchange has a folder:
+- `gossip`: whole messages among neighbours;
 - `copies`: compressed changes among neighbours, with top-k or with a plan;
 - `sliced`: compressed changes of one joint model, among all members;
 - `sums`: secure aggregation.
 
-The other modules serve several ways:
+The modules beside this one serve several ways:
 - `codecs`, `wire_format` and `mixing` encode and average whole messages;
 - `planned_messages`, `level_code` and `joint_model` are for plans that compress;
 - `influence` and `evidence` measure whether a partner's model helps this peer.

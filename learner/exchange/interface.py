@@ -1,6 +1,6 @@
 """The interface by which a learner exchanges models with other peers.
 
-There are two implementations. `peer.GossipExchange` mixes the partners' messages.
+There are two implementations. `rounds.peer.GossipExchange` mixes the partners' messages.
 `learner.exchange.sums.exchange.SumExchange` uses secure aggregation, and gets only their sum.
 
 The daemon's command `RunLocal` calls `forget`, `begin_round`, `snapshot` and `hand_over`, and `Mix`

@@ -17,7 +17,7 @@ from learner.algorithms.base import Algorithm
 from learner.algorithms.scaffold import damping_of
 from learner.exchange.copies.top_k_copies import TopKCopies
 from learner.exchange.interface import NO_PAYLOAD, Completed
-from learner.exchange.peer import GossipExchange
+from learner.exchange.rounds.peer import GossipExchange
 from learner.job import damping
 from learner.job.forms import MixingRow
 from learner.job.group_plan import Decision, decide, group_digest

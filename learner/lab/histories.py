@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 
 from learner.exchange.interface import NO_PAYLOAD
-from learner.exchange.peer import GossipExchange
+from learner.exchange.rounds.peer import GossipExchange
 from learner.protocol.slices import (
     FoundHistory,
     GiveJointState,

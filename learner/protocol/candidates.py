@@ -34,7 +34,7 @@ class CandidateScored:
     """The reply to KeepCandidate and ScoreCandidate."""
 
     sha256: str = ""  # '' if the model is no joint model
-    sketch: tuple[float, ...] = ()  # see `learner.exchange.gossip.merging.sketch`
+    sketch: tuple[float, ...] = ()  # see `learner.exchange.rounds.merging.sketch`
     score: float | None = None  # None if no script has given the metric
     records: int = 0  # the number of evaluated records; 0 if it is unknown
     counts: tuple[int, ...] = (0,)  # the groups of records: in all, and then in each class

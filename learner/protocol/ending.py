@@ -23,7 +23,7 @@ class MergeOffered:
     """The reply to OfferMerge. Payload: the model, followed by any forged messages."""
 
     # A few numbers that summarize the model. Peers estimate the distance between their models from
-    # these numbers (`learner.exchange.gossip.merging`).
+    # these numbers (`learner.exchange.rounds.merging`).
     sketch: tuple[float, ...]
     digest: str = ""  # a hash of the model's bits; '' if the merge cannot make the bits equal
 

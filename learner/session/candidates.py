@@ -8,7 +8,7 @@ from pathlib import Path
 from torch import Tensor
 
 from learner.errors import LearnerError
-from learner.exchange.gossip.merging import sketch
+from learner.exchange.rounds.merging import sketch
 from learner.metadata.model_figures import BEST, SAME
 from learner.model import checkpoint
 from learner.model.origin import origin

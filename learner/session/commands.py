@@ -32,10 +32,10 @@ from learner.data.dataset import Dataset
 from learner.data.held_out.records import Records
 from learner.errors import LearnerError
 from learner.exchange.copies.top_k_copies import TopKCopies
-from learner.exchange.gossip.merging import Merging
 from learner.exchange.influence import Influence
 from learner.exchange.interface import NO_PAYLOAD, Answer, Exchange
-from learner.exchange.peer import GossipExchange
+from learner.exchange.rounds.merging import Merging
+from learner.exchange.rounds.peer import GossipExchange
 from learner.exchange.sums.exchange import SumExchange
 from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json

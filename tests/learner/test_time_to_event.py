@@ -23,7 +23,7 @@ from learner import algorithms, lab
 from learner.data.dataset import Dataset, load
 from learner.data.held_out.choosing import choosing
 from learner.exchange.influence import Influence
-from learner.exchange.peer import GossipExchange
+from learner.exchange.rounds.peer import GossipExchange
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table, job_from_toml
 from learner.learner import Learner

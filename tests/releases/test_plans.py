@@ -7,7 +7,7 @@ import pytest
 from safetensors.torch import load_file
 
 from daemon.job.training.checkpoint_folders import checkpoint_dir
-from learner.exchange.peer import TRAINING
+from learner.exchange.rounds.peer import TRAINING
 from learner.metadata.checkpoint_metadata import checkpoint_files
 from tests.releases.networks import Network, outcome_of, stop
 from tests.releases.programs import LAST, RELEASES, TODAY, beside_today

@@ -1,4 +1,1 @@
-"""Mixes whole messages with those of neighbours.
-
-Start reading at `plain`.
-"""
+"""Encodes whole messages, and mixes them with those of neighbours."""

@@ -6,7 +6,7 @@ import torch
 from learner import algorithms
 from learner.data.dataset import Dataset
 from learner.exchange.influence import Influence
-from learner.exchange.peer import GossipExchange
+from learner.exchange.rounds.peer import GossipExchange
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Optimizer, Training
 from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Mix, RunLocal
 from learner.training import assembly

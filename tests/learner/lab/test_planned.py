@@ -7,7 +7,7 @@ import torch
 
 from learner.errors import LearnerError
 from learner.exchange.joint_model import JointModel
-from learner.exchange.peer import GossipExchange
+from learner.exchange.rounds.peer import GossipExchange
 from learner.exchange.sliced import member as sliced
 from learner.exchange.sliced import reducer
 from learner.job.forms import ChangesOfCopy, MixingRow

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from learner import algorithms
-from learner.exchange.peer import GossipExchange
+from learner.exchange.rounds.peer import GossipExchange
 from learner.job.forms import MixingRow
 from learner.job.settings import Algorithm, Gossip, Job, Robust, Training
 from learner.protocol.messages import Mix, RunLocal

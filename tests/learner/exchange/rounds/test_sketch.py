@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from learner.exchange.gossip.merging import FREQUENCIES, WAVE_VALUES, sketch
+from learner.exchange.rounds.merging import FREQUENCIES, WAVE_VALUES, sketch
 
 
 @pytest.mark.parametrize("size", [1, WAVE_VALUES, 3 * WAVE_VALUES + 5])

@@ -23,7 +23,7 @@ from learner.aggregation.mean import finite_rows
 from learner.aggregation.pieces import dense
 from learner.algorithms.averaging import DPSGD
 from learner.attacks.live_attacker import Attacker
-from learner.exchange.peer import GossipExchange
+from learner.exchange.rounds.peer import GossipExchange
 from learner.exchange.wire_format import inbox_view
 from learner.job.merging import merging_job
 from learner.job.settings import Job
