@@ -17,10 +17,9 @@ from learner.schema import SchemaError
 
 COMMIT, CASES, EXPORTS = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
 if COMMIT == "0410fba":
-    from learner.peer import Learner
-
     from learner import messages
     from learner.job_file import job_from_table
+    from learner.peer import Learner
 
     EVALUATE = {"evaluate": False}
 else:
