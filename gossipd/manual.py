@@ -12,12 +12,27 @@ INSTALLED = Path(__file__).parent / "docs"
 FOLDER = INSTALLED if INSTALLED.is_dir() else Path(__file__).parents[1] / "docs"
 # Matches one toctree in index.md: the title of a part of the manual, and the names of its pages.
 TOCTREE = re.compile(r"^:caption: (.+)\n([^`]+)", re.MULTILINE)
-# The short names by which messages refer to pages, also those that earlier releases have stored.
+# The names of pages in earlier releases, and the pages that have their content now.
 ALIASES = {
     "guide": "guide/one-machine",
+    "performance": "reference/training",
     "bandwidth": "reference/training",
+    "reference/bandwidth": "reference/training",
+    "runs": "reference/scripts",
+    "reference/runs": "reference/scripts",
+    "trial": "reference/scripts",
+    "reference/trial": "reference/scripts",
+    "gpu": "operation/operations",
+    "reach": "operation/operations",
+    "simulator": "operation/failure-detection",
+    "tour": "no-code/first-network",
     "start": "no-code/table-on-several-machines",
+    "own-code": "programming/algorithms",
+    "topologies": "programming/algorithms",
+    "splits": "programming/laboratory",
+    "scripting": "programming/daemons-in-programs",
     "tutorial": "studies/first-study",
+    "home": "studies/browser-page",
     "measurements": "measurements/overview",
 }
 

@@ -9,14 +9,17 @@ from docs.programs import algorithm_table
 from gossipd import manual
 from learner.job.algorithms import ALGORITHMS
 
-# The pages of the last release that might move, and those that messages name.
+# The pages in docs/ of all releases that have moved, or might.
 RELEASED_TOPICS = """
-algorithms architecture average bandwidth control-api data failure-detection glossary guide flower
-installing it jobs laboratory matching measurements metrics models operations pretrained privacy
-protocol questions reference/api reference/combinations reference/command-line
-reference/configuration reference/events reference/job reference/limits reference/metrics
-reference/types relays results robustness scripts security start statistics studies survival systems
-totals training tutorial upgrading
+algorithms architecture average bandwidth control-api data failure-detection glossary gpu guide
+flower home installing it jobs laboratory matching measurements metrics models operations
+own-code performance
+pretrained privacy protocol questions reach reference/api reference/combinations
+reference/command-line reference/configuration reference/events reference/job reference/limits
+reference/bandwidth reference/runs reference/trial runs
+reference/metrics reference/types relays results robustness scripting scripts security simulator
+splits start statistics studies survival systems topologies totals tour training trial tutorial
+upgrading
 """
 
 

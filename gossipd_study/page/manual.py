@@ -36,7 +36,7 @@ def content(path: str) -> tuple[bytes, str] | None:
     elif name in ("", "index"):
         title = "Manual"
         text = _table_of_contents()
-    elif page := manual.find(name):  # a short name
+    elif page := manual.find(name):  # a short name, or that of an earlier release
         address = "/manual/" + page.relative_to(manual.FOLDER).with_suffix("").as_posix()
         return REDIRECT.format(address=address).encode(), HTML
     else:

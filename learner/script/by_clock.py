@@ -19,10 +19,10 @@ from gossipd.messages import Message as OwnerMessage
 from gossipd.script.protocol import Message
 from learner.job import pace
 
+FIXED_STEPS_HINT = "submit the job with training.round_s = 0"
 FLOWER_IGNORES_CLOCK = OwnerMessage(
     "the job has training.round_s, but the fit of a Flower client cannot be ended by the clock",
-    'submit the job with training.round_s = 0; with training.mode = "async", no client waits for'
-    " another",
+    f'{FIXED_STEPS_HINT}; with training.mode = "async", no client waits for another',
 )
 
 

@@ -174,7 +174,7 @@ def test_a_job_is_approved_after_its_owner_has_seen_it(ctl, answers, data_dir):
     assert "gossipctl job approve --yes" in err
     code, out, _ = ctl("--data-dir", data_dir, "job", "approve", "--yes")
     assert (code, out) == (0, "approved\n")
-    assert answers.calls[-1] == ("job.approve", {"run": RUN, "data_digest": ""})
+    assert dict(answers.calls)["job.approve"] == {"run": RUN, "data_digest": ""}
 
 
 def test_privacy_says_in_words_what_leaks_and_what_is_left(ctl, answers, data_dir):

@@ -101,7 +101,7 @@ def test_start_with_approve_claims_no_members_as_seen_and_adds_none_later(waitin
     _watch_job(target, approves=True, asks=False)
     waiting.results["job.show"]["unapproved"] = ""
     _watch_members(target, approves=True, asks=False)
-    assert approvals(waiting) == [{"run": RUN, "unseen": True}] * 2
+    assert approvals(waiting) == [{"run": RUN, "unseen": True, "data_digest": ""}] * 2
     waiting.results["train.status"]["round"] = 1
     _watch_members(target, approves=True, asks=False)
     waiting.results["train.status"]["round"] = 0  # as after a restart

@@ -23,7 +23,8 @@ FOR_AUTHORS = [
 ]
 # What these modules had in 0.8.0 only for programs that were older still. No page showed it.
 ALIASES = re.compile(
-    r"\.(SEND_TRAINED|BY_FRAGMENTS|RUN_AHEAD|momentary|Weights\.keep)\b|\((beside|shelf)"
+    r"\.(SEND_TRAINED|BY_FRAGMENTS|RUN_AHEAD|momentary|Weights\.keep|Lockstep\.(groups|judged))\b"
+    r"|\((beside|shelf)"
 )
 
 
