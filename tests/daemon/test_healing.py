@@ -11,7 +11,7 @@ import trio
 from daemon.job.exchange.plans.conditions import ConditionsExchange
 from daemon.job.exchange.plans.planner import Planner
 from daemon.job.state.messages import Announce, Conditions, InHistory, TrainState
-from learner.protocol.messages import Working
+from learner.protocol.messages import LoadKernels, RunLocal, Working
 from learner.protocol.slices import TakeJointState
 from learner.slices.history import Report
 from learner.slices.succession import first_head
@@ -134,6 +134,20 @@ async def test_only_a_new_or_long_absent_owner_downloads(peers, event, lasts_s, 
             assert not warnings(owner)
         assert owners[0].rows[-3]["mixed"] == 3
         assert float(owners[0].peer.model()[0]) == pytest.approx(60 * STEPS, rel=0.04)
+
+
+async def test_a_restarted_owner_loads_its_kernels_before_it_counts_as_ready(peers):
+    """That takes seconds, in which the others would go on with fewer than `min_peers`."""
+    plan = {"bits": 4.0, "rounds": 1}
+    training = {"min_peers": 3, "checkpoint_every": 1}
+    network = Network(lines_of("abc"), rounds=12, plan=plan, training=training)
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(network.owners[0], 4)
+        await befall(start, network.owners, "restart", 5.0)
+        await end(network.owners)
+        kinds = [type(command) for command in network.owners[-1].peer.learners[-1].commands]
+        assert kinds.index(LoadKernels) < kinds.index(RunLocal)
 
 
 @pytest.mark.gate

@@ -11,8 +11,6 @@ from tests.releases.networks import Network, outcome_of, stop
 from tests.releases.programs import LAST, TODAY
 from tests.releases.test_studies import LIMIT_S
 
-pytestmark = pytest.mark.gate
-
 OWNERS = ("ann", "bob", "cy")
 ROUNDS = 60
 STOPS_IN = {"bob": 15, "ann": 30, "cy": 45}  # the founder is upgraded second
@@ -24,10 +22,8 @@ training = {{ rounds = {ROUNDS}, local_steps = 5, min_peers = 3 }}
 COMPRESSION = "plan = { bits = 4.0, rounds = 2, overlap = 3 }"
 SECURE_AGGREGATION = "privacy.secure_aggregation = true"
 # Each owner has a third of the classes, so a model without one owner ends below 70 %.
-# A restarted owner needs some seconds to load its kernels, and the others go on meanwhile. At these
-# tiny steps, they would do a quarter of the run. So a step takes longer until that owner is back.
 SCRIPT = f"""
-import hashlib, json, os, sys, threading, time
+import hashlib, json, sys, threading
 import numpy, torch, gossipd
 
 owner = {OWNERS}.index(sys.argv[1])
@@ -42,8 +38,6 @@ while not peer.finished:
     if str(peer.round) in sys.argv:
         print(flush=True)
         threading.Event().wait({LIMIT_S})
-    if os.path.exists("slow"):
-        time.sleep(0.5)
     draw = torch.Generator().manual_seed(peer.steps_done)
     batch = own[torch.randint(len(own), (64,), generator=draw)]
     optimizer.zero_grad()
@@ -88,13 +82,11 @@ def train(folder, setting, stops_in):
         for name in stops_in:
             assert scripts[name].stdout.readline() == "\n", scripts[name].stderr.read()
             runs.add(peers[name].call("job.show")["run"])
-            (folder / "slow").touch()
             stop(peers[name].process)
             stop(scripts[name])
             peers[name] = network.daemon(name, TODAY)
             scripts[name] = network.script(peers[name], TODAY, name)
             await_mixing(peers[name], after=stops_in[name])
-            (folder / "slow").unlink()
         outcomes = [outcome_of(script)[0] for script in scripts.values()]
         assert len({outcome["digest"] for outcome in outcomes}) == 1
         assert len(runs | {peer.call("job.show")["run"] for peer in peers.values()}) == 1

@@ -33,6 +33,7 @@ from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Note
+from gossipd.api.metrics import ExchangePlan
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.damping import UNKNOWN
 from learner.job.plans import MAX_OWNERS, UNPLANNED, Turn
@@ -192,6 +193,10 @@ class Exchange:
         """Leave a peer out of `peers_to_follow` for a while, because it gave no usable model."""
 
     # The steps. Each may raise LearnerFailed or LearnerDied.
+
+    async def prepare(self, last_plan: ExchangePlan | None) -> None:
+        """Do slow work before this peer first reports that it is ready. `last_plan` is that of the
+        run's last stored round."""
 
     async def take_up_model(self) -> None:
         """Tell an all-or-nothing exchange that the learner has a model that does not come from a

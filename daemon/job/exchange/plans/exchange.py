@@ -39,6 +39,7 @@ from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state import waiting
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import Conditions, InHistory, Note
+from gossipd.api.metrics import ExchangePlan
 from gossipd.messages import Message
 from learner.job.forms import ChangesOfCopy
 from learner.job.group_plan import Decision
@@ -182,6 +183,15 @@ class PlannedExchange(Exchange):
         return await way.provide(peer, want)
 
     # Changes at this peer.
+
+    async def prepare(self, last_plan: ExchangePlan | None) -> None:
+        """Load the kernels if the run compresses already. Once this peer is ready, it counts for
+        `training.min_peers`, and a history would go on while it waits for them."""
+        view = self._local.view
+        notes = map(view.history, view.states())
+        has_compressed = last_plan is not None and last_plan["bits"] > 0
+        if has_compressed or any(note and note.status.is_open for note in notes):
+            await self._load_kernels()
 
     async def take_up_model(self) -> None:
         await self._sliced.take_up_model()
