@@ -19,6 +19,9 @@ import hashlib
 import re
 from typing import Any
 
+import msgpack
+import msgspec
+
 from overlay.addresses import MAX_ADDRESSES
 from overlay.identity.ids import is_id
 from overlay.wire.codec import Codec, Packed, WireError
@@ -36,7 +39,7 @@ _QUOTED = re.compile(r"^[>\s]+|=$", re.MULTILINE)
 _BETWEEN = re.compile("[\\s\u00ad\u200b-\u200d\ufeff]+")
 
 
-class Ticket(Packed, frozen=True, tag="1", omit_defaults=True):
+class Ticket(Packed, frozen=True, tag="1"):
     """The contents of a ticket. `repr` hides the secret.
 
     - `network`: the network's id, which is the fingerprint of its authority;
@@ -74,7 +77,8 @@ def is_ticket(text: str) -> bool:
 
 def write_ticket(ticket: Ticket) -> str:
     """The ticket as text without spaces."""
-    return to_text(PREFIX, _CODEC.encode(ticket))
+    fields = msgspec.to_builtins(ticket, builtin_types=[bytes])
+    return to_text(PREFIX, msgpack.packb(fields if ticket.names_relay else fields[:-1]))
 
 
 def to_text(prefix: str, data: bytes) -> str:

@@ -3,7 +3,9 @@ import itertools
 import string
 import textwrap
 
+import msgpack
 import pytest
+from msgspec.structs import replace
 
 from overlay.enrolment.tickets import (
     MAX_TICKET,
@@ -19,6 +21,21 @@ NETWORK = "abcdefgh" * 6 + "abcd"
 SECRET = bytes(range(100, 100 + SECRET_BYTES))
 TICKET = Ticket(NETWORK, ("wss://192.0.2.7:7400", "wss://[2001:db8::1]:7400"), SECRET, 2**33)
 TEXT = write_ticket(TICKET)
+
+
+@pytest.mark.parametrize(("names_relay", "further"), [(False, []), (True, [True])])
+def test_only_a_ticket_with_a_relay_has_a_sixth_element(names_relay, further):
+    ticket = replace(TICKET, names_relay=names_relay)
+    data = base64.urlsafe_b64decode(write_ticket(ticket).removeprefix(PREFIX) + "==")
+    assert msgpack.unpackb(data[:-4]) == [
+        "1",
+        NETWORK,
+        [*TICKET.addresses],
+        SECRET,
+        2**33,
+        *further,
+    ]
+    assert read_ticket(write_ticket(ticket)) == ticket
 
 
 def test_a_written_ticket_has_no_spaces_and_can_be_read():
