@@ -10,8 +10,6 @@ they are stored, but no peer accepts them from a neighbour (`complete_stored`).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from msgspec.structs import replace
 
 from daemon.job.posting.notice_table import NoticeTable
@@ -43,12 +41,11 @@ class NoticeSignatures:
     def complete_stored(self, table: NoticeTable) -> None:
         """Add `job_signature` to this peer's unbound notices, so that neighbours accept them.
 
-        First remove the unbound orders that have never counted, because they would lift a stop.
+        An order that may be overruled stays unbound, because it would lift a stop then.
         """
-        for order in _overruled_orders(list(table.on_topic(ORDER.name))):
-            table.remove(order)
+        overruled = overruled_orders(list(table.on_topic(ORDER.name)))
         for notice in list(table):
-            if notice.is_unbound and notice.peer == self._overlay.my_id:
+            if notice.is_unbound and notice.peer == self._overlay.my_id and notice not in overruled:
                 table.add(self._bind(notice))
 
     def _bind(self, notice: Notice) -> Notice:
@@ -70,13 +67,15 @@ class NoticeSignatures:
             raise WireError("a notice in the name of another member")
 
 
-def _overruled_orders(orders: list[Notice]) -> Iterator[Notice]:
-    """Yield the unbound orders that are milder than the newest bound order about their run."""
+def overruled_orders(orders: list[Notice]) -> list[Notice]:
+    """List the unbound orders that are milder than the newest bound order about their run."""
     bound = sorted((order for order in orders if not order.is_unbound), key=lambda o: o.rank)
     strictness = {order.run: STRICTNESS.get(order.text, 0) for order in bound}
-    for order in orders:
-        if order.is_unbound and STRICTNESS.get(order.text, 0) < strictness.get(order.run, 0):
-            yield order
+    return [
+        order
+        for order in orders
+        if order.is_unbound and STRICTNESS.get(order.text, 0) < strictness.get(order.run, 0)
+    ]
 
 
 def _fields(notice: Notice) -> tuple[str | int, ...]:

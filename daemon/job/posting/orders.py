@@ -3,13 +3,14 @@
 Each peer copies the newest valid order into its `LocalPeer`, where the training tasks read it.
 
 Rules kept here:
-- the newest order counts;
+- the newest order counts. But a stored one without a signature for this job lifts no stop;
 - an order is for one run. An owner's local pause or stop applies independently of it.
 """
 
 from __future__ import annotations
 
 from daemon.job.posting.authors import Authors, MayNotSubmit
+from daemon.job.posting.notice_signatures import overruled_orders
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Notice
@@ -77,7 +78,10 @@ class Orders:
 
     def _newest_valid(self, topic: Topic[str] = ORDER) -> Notice | None:
         """Return the order on a topic that counts."""
-        return max(self._valid(topic), key=lambda order: order.rank, default=None)
+        orders = self._valid(topic)
+        overruled = overruled_orders(orders)
+        counting = (order for order in orders if order not in overruled)
+        return max(counting, key=lambda order: order.rank, default=None)
 
     def _valid(self, topic: Topic[str]) -> list[Notice]:
         """Return the current run's notices on a topic from members that may give orders."""

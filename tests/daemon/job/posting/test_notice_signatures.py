@@ -1,5 +1,7 @@
 """Notices that are copied between two jobs, and stored notices that name no job."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 from msgspec.structs import replace
@@ -7,6 +9,7 @@ from msgspec.structs import replace
 from daemon.catalogue import Terms
 from daemon.job.posting import notices
 from daemon.job.posting.notice_table import stored_text
+from daemon.job.posting.orders import Orders
 from daemon.job.state.messages import NOTES, Notice, Proof
 from daemon.job.state.topics import GO_ON, ORDER, PAUSE, REMOVE, STOP, TOPICS, WITHDRAWAL
 from learner.job.reasons import WITHDRAWN
@@ -28,6 +31,11 @@ def restored(peer, *stored):
     table = notices.Notices(peer.local)
     table.restore()
     return table
+
+
+def counting_order(peer, table, refused=None):
+    authors = SimpleNamespace(objection_to=lambda chain: "revoked" if chain == refused else "")
+    return Orders(peer.local, table, authors)._newest_valid().text
 
 
 async def with_two_jobs(start):
@@ -99,8 +107,18 @@ async def test_a_stored_unbound_order_still_lifts_no_bound_stop(peers, bound, la
         first = a.job.notices.signed(ORDER.name, bound, run=a.job.run)
         second = b.job.notices.signed(ORDER.name, later, run=a.job.run, after=first.proof.at)
         for peer in (a, b):
-            orders = restored(peer, first, unbound(second)).of_all(ORDER.name, a.job.run)
-            assert max(orders, key=lambda order: order.rank).text == counts
+            table = restored(peer, first, unbound(second))
+            assert counting_order(peer, table) == counts
+
+
+async def test_the_stop_of_a_member_without_the_right_to_it_overrules_no_stored_order(peers):
+    async with peers(certified=True) as start:
+        a, b = await with_two_jobs(start)
+        stop = b.job.notices.signed(ORDER.name, STOP, run=a.job.run)
+        pause = a.job.notices.signed(ORDER.name, PAUSE, run=a.job.run, after=stop.proof.at)
+        for peer in (a, b):
+            table = restored(peer, stop, unbound(pause))
+            assert counting_order(peer, table, refused=stop.proof.chain) == PAUSE
 
 
 async def test_a_notice_that_could_not_be_forwarded_in_an_added_job_is_ignored(peers):
