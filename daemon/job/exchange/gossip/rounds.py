@@ -23,7 +23,7 @@ Rules kept here:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -221,23 +221,19 @@ class RoundExchange(Exchange):
     # The steps of a round.
 
     async def before_training(self, number: int) -> bool:
-        return await self.begin(number, fetches=True)
+        return await self.begin(number, fetches=True, on_lost=self.on_lost)
 
-    def lost_peers(self) -> list[str]:
-        """List the neighbours whose link was lost and has not come back. `begin` forgets them."""
-        unlinked = self._inbox.peers() - self._local.overlay.links.keys()
-        return [peer for peer in unlinked if self._local.view.state(peer) is None]
-
-    async def begin(self, number: int, *, fetches: bool) -> bool:
+    async def begin(self, number: int, *, fetches: bool, on_lost: Callable[[str], None]) -> bool:
         """Like `before_training`. If this peer `fetches`, the messages of faster neighbours travel
-        while it trains."""
+        while it trains. `on_lost` gets each neighbour whose link was lost and did not come back."""
         number += self._plan.turn.span - 1  # an exchange has the number of its turn's last round
         self._exchanged = await self.add_completed()
         self._slow.retry(number)
         self._background.judge_own_line(number)
         view = self._local.view
-        for peer in self.lost_peers():
-            self.on_lost(peer)
+        for peer in self._inbox.peers() - self._local.overlay.links.keys():
+            if view.state(peer) is None:
+                on_lost(peer)
         # Delete the messages of rounds that were skipped.
         self._local.bytes_received += self._inbox.finish(number - 1)
         if fetches:

@@ -220,11 +220,8 @@ class PlannedExchange(Exchange):
         self._measured = _Measured()
         self._times.begin_turn(trio.current_time())
         await self._begin_turn(number)
-        lost = self._gossip.lost_peers()
-        # In a history, no whole message will be mixed.
-        have_peers_changed = await self._gossip.begin(number, fetches=not self.catches_up)
-        for peer in lost:
-            self.on_lost(peer)
+        fetches = not self.catches_up  # in a history, no whole message will be mixed
+        have_peers_changed = await self._gossip.begin(number, fetches=fetches, on_lost=self.on_lost)
         self.epoch = self._gossip.epoch
         return have_peers_changed
 
