@@ -19,10 +19,6 @@ from overlay.enrolment.preview import ask_for_job
 from overlay.enrolment.tickets import Ticket, is_ticket, read_ticket
 from overlay.transport.websocket import Tcp
 
-WITHOUT = (
-    "Ask its owner for job.toml, and check with --job job.toml in place of --join. Or join: your"
-    " daemon then checks your data, and trains only when you have approved the job"
-)
 JOINED = "If you have joined with it, your daemon has checked your data: gossipctl status"
 
 
@@ -63,8 +59,6 @@ def _ticket(argument: str) -> Ticket:
 
 
 def _refusal(error: Denied) -> str:
-    if error.kind == "older":
-        return f"{error}. {WITHOUT}"
     if error.kind in ("job", "busy"):
         return str(error)
     return f"the ticket is refused: {error}" + (f". {JOINED}" if error.kind == "used" else "")

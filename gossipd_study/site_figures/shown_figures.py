@@ -1,7 +1,6 @@
 """The figures that a site shows to all members, as the JSON of a notice.
 
-Peers of protocol version 17 read a `Result` without its `main`, and refuse further fields in a
-`Figure`.
+A stored notice of an early release has a `Result` without its `main`.
 """
 
 from __future__ import annotations

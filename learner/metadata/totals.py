@@ -35,7 +35,7 @@ IN_GENERAL = (
     " counts, numbers of missing values, which columns have extreme numbers, and the names of your"
     " frequent values."
 )
-BESIDE_OLD_SITES = "If a site runs gossipd 0.3.0, they cannot get coarser: {consequence}."
+BEGUN_EARLIER = "In a study that gossipd 0.3.0 has begun, they cannot get coarser: {consequence}."
 OF_TABLE_ONE = (
     "Table 1 reveals counts, sums and sums of squares by {by}. The search for quartiles reveals"
     " a histogram, and single patients' exact numbers near each quartile."
@@ -104,7 +104,7 @@ def revealed_by_statistics(job: Job) -> list[str]:
     # A site may have begun this study with 0.3.0, unless it is closed: that release had none.
     if not job.study.closed:
         consequence = "only the masks protect you" if is_masked else "your site then stops instead"
-        sentences.append(BESIDE_OLD_SITES.format(consequence=consequence))
+        sentences.append(BEGUN_EARLIER.format(consequence=consequence))
     if asked.table_one:
         sentences.append(OF_TABLE_ONE.format(by=asked.compare or "outcome"))
     if asked.regression != "none":

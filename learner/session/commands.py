@@ -247,7 +247,7 @@ class Session:
         """
         described_facts = {"classes": self._data.class_names, **self._facts}
         # Add the versions of the preparation, and of the rule that chooses the frozen layers. A
-        # peer with an older release can then name the mismatch.
+        # peer whose stored run has an earlier version can then name the mismatch.
         if self._data.depends_on_preparation:
             described_facts["data.preparation"] = (f"version {self._data.preparation}",)
         finds_head_as_old_releases = self._job.model.freezes_as_released

@@ -1,4 +1,4 @@
-"""TopKCopies models between peers outside a round, so that a new peer can join a run.
+"""Copies models between peers outside a round, so that a new peer can join a run.
 
 Each donor takes a snapshot of its model, and the joining peer starts from their average. A large
 model is copied in fragments, which are numbered from 1; fragment 0 means the whole model.

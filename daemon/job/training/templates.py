@@ -102,8 +102,8 @@ class Templates:
         return as_written(template, length)
 
     def is_assumed(self) -> bool:
-        """Whether the template is only a guess, because the leader's release is too old to say
-        what its owner wrote.
+        """Whether the template is only a guess, because an earlier release has begun the run, and
+        has not said what its leader wrote.
         """
         choice = self._defaults.current()
         return choice is None or choice.length is None

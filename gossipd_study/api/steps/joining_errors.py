@@ -24,7 +24,6 @@ FINAL = {
     "expired": "This invitation has expired, or was replaced. Ask {site} for the newest one.",
     "unknown": "{site} does not know this invitation any more. Ask it for a new one.",
     "authority": "Another study answers at this invitation's address. Ask {site} for a new one.",
-    "older": "{site} has an older gossipd. Ask it to install yours.",
     "job": "{site} cannot show its study yet. Try again later, or send it the details below.",
 }
 OTHER = "This invitation cannot be used. Send the details below to {site}."
