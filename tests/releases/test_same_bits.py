@@ -7,10 +7,8 @@ import pytest
 
 from tests.releases.programs import COMMITS, TODAY, observe, unexplained
 
-pytestmark = pytest.mark.gate
 
-
-@pytest.mark.parametrize("where", ["laboratory", "nodes"])
+@pytest.mark.parametrize("where", ["laboratory", pytest.param("nodes", marks=pytest.mark.gate)])
 @pytest.mark.parametrize("commit", COMMITS[-1:])
 def test_models_messages_and_checkpoints_have_the_releases_hashes(commit, where):
     then, now = (observe("same_bits", program, where) for program in (commit, TODAY))
