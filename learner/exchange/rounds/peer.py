@@ -1,6 +1,6 @@
 """One peer's part in each round of gossip: encode its message, and mix it with the others'.
 
-There are four ways to do that: `PlainGossip`, `TopKCopies`, `NeighbourCopies` and `SlicedExchange`.
+There are four ways to do that: `PlainGossip`, `TopKCopies`, `NeighbourCopies` and `SlicedMember`.
 The job chooses one of the first two. In a planned round, the form of this peer's message
 (`learner.job.forms`) may select the third, and the commands of `learner.protocol.slices` the last.
 
@@ -38,7 +38,7 @@ from learner.exchange.interface import (
 )
 from learner.exchange.joint_model import JointModel
 from learner.exchange.mixing import Sent, offered
-from learner.exchange.sliced.member import SlicedExchange
+from learner.exchange.sliced.member import SlicedMember
 from learner.exchange.wire_format import split
 from learner.job.forms import CopyForm, Form, MinusOwnEarlier, Whole
 from learner.model.fragments import take_to_cpu
@@ -80,7 +80,7 @@ class GossipExchange:
         )
         self.joint = JointModel(algorithm)
         self.neighbours = NeighbourCopies(self.joint)
-        self.sliced = SlicedExchange(self.joint)
+        self.sliced = SlicedMember(self.joint)
         self.message_bytes = self.gossip.message_bytes
         self.training = 0  # in the model, as the daemon has counted it (`learner.slices.training`)
         self._command = RunLocal(0)  # of the current round

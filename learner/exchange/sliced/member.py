@@ -73,7 +73,7 @@ class _Turn:
     sent: _Sent | None = None
 
 
-class SlicedExchange:
+class SlicedMember:
     """Carries out the commands of `learner.protocol.slices`. Its methods raise LearnerError."""
 
     def __init__(self, joint: JointModel) -> None:

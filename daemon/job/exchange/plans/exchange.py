@@ -1,7 +1,8 @@
 """Exchanges models in a job that may have a plan: each turn by gossip, or in slices.
 
 `planner` chooses the way, and `conditions` brings it the partners' notes. A run can change its way
-after any turn's steps. So both ways always get the neighbours' notes and requests.
+after any turn's steps. So both ways always get the neighbours' notes and requests, and gossip also
+begins and ends a sliced turn: it keeps track of lost neighbours and slow connections for both.
 
 A round waits for every line of at least MIN_RATE, so a slow line does not reduce a member's weight
 in the average.

@@ -1,7 +1,10 @@
 """Exchanges models in slices, within a history that keeps one joint model (`learner.slices`).
 
 A turn ends when the machine commits an entry. A turn that replays an entry has no steps, and
-leaves out `encode`. A peer without a history calls `follow` with its own turn. It then gets a
+leaves out `encode`. No message leaves from here: `encode` gives the machine the changes, and the
+partners fetch them through `transfers`.
+
+`daemon.job.exchange.plans` chooses this way. A peer without a history calls `follow` with its own turn. It then gets a
 history in `encode`, or reports a turn of gossip to `on_mixed`.
 """
 
@@ -102,7 +105,7 @@ class SlicedExchange(Exchange):
 
     @property
     def is_replaying(self) -> bool:
-        """After `begin`: whether this turn only applies an entry that this peer has missed."""
+        """After `before_training`: whether this turn only applies an entry that this peer has missed."""
         return isinstance(self._driver.work, events.Commit)
 
     @property
