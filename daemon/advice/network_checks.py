@@ -138,7 +138,9 @@ def membership(node: Node) -> Finding:
         return Finding("members", "problem", lost)
     other_count = len(overlay.members.live()) - 1
     # `graph.wanted` are the members to which this peer should have a link.
-    missing_count = len(overlay.graph.wanted - overlay.links.keys())
+    # A member without a common version has a finding of its own.
+    incompatible = {conflict.peer for conflict in overlay.version_conflicts()}
+    missing_count = len(overlay.graph.wanted - overlay.links.keys() - incompatible)
     if not other_count and any(overlay.table.absent()):
         return Finding("members", "note", Message("this peer is alone: all others are away"))
     if not other_count:

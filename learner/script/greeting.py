@@ -21,8 +21,8 @@ from learner.script.by_clock import FLOWER_IGNORES_CLOCK
 
 SAME_RELEASE = "install the same gossipd for both"
 OLD_SCRIPT = OwnerMessage(
-    "its copy of gossipd is older than 0.8.0",
-    "upgrade gossipd in the script's environment, or start the script with gossipd run",
+    "its copy of gossipd is older than 0.8.0, so it cannot train this run",
+    "start the script again with the new gossipd run, or upgrade gossipd in its environment",
 )
 NO_MOMENTUM = (
     "the job's algorithm qg-dsgdm replaces the momentum of the script's optimizer: write"

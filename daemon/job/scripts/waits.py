@@ -145,6 +145,9 @@ class ScriptWaits:
         """Say why a member does not train, and what helps; '' if no reason is known."""
         local = self._local
         name = local.name_of(peer)
+        for conflict in local.overlay.version_conflicts():
+            if conflict.peer == peer:
+                return f"{conflict.found}: {conflict.remedy}"
         if not local.overlay.members.is_live(peer):
             sentence = f"{name} is offline; {START_AGAIN}"
             return f"{sentence}; or {TAKE_OVER}" if peer == self._leader() else sentence
