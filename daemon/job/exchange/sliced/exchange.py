@@ -4,8 +4,8 @@ A turn ends when the machine commits an entry. A turn that replays an entry has 
 leaves out `encode`. No message leaves from here: `encode` gives the machine the changes, and the
 partners fetch them through `transfers`.
 
-`daemon.job.exchange.plans` chooses this way. A peer without a history calls `follow` with its own turn. It then gets a
-history in `encode`, or reports a turn of gossip to `on_mixed`.
+`daemon.job.exchange.plans` chooses this way. A peer without a history calls `follow` with its own
+turn. It then gets a history in `encode`, or reports a turn of gossip to `on_mixed`.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class SlicedExchange(Exchange):
 
     @property
     def is_replaying(self) -> bool:
-        """After `before_training`: whether this turn only applies an entry that this peer has missed."""
+        """Whether this turn only applies an entry that this peer has missed."""
         return isinstance(self._driver.work, events.Commit)
 
     @property
