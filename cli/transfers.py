@@ -108,6 +108,9 @@ def import_model(target: Target, path: Path) -> ImportedModel:
     API's method `model.import`. Raises ControlError.
     """
     path = path.absolute()
+    # Ask first: a refusal within a long upload would only show as a broken connection.
+    with request(target, "OPTIONS", _address(target, "/model", {})) as response:
+        _text_of(target, response)
     with _opened(path) as file:
         size = os.fstat(file.fileno()).st_size
         where = _address(target, "/model", {"name": str(path)})
@@ -182,10 +185,14 @@ def _unpack(target: Target, path: str, params: dict[str, Any], folder: Path) -> 
 
 def _result_of(target: Target, response: HTTPResponse) -> Any:
     """Return the result of the method behind a transfer. Raises ControlError."""
+    return result_of(_text_of(target, response))
+
+
+def _text_of(target: Target, response: HTTPResponse) -> str:
     if response.status == 404:
         call(target, "train.status")  # its error explains an unknown job
     # `also` lets that status pass, so that `result_of` raises the method's own error.
-    return result_of(text_of(target, response, also=METHOD_REFUSED))
+    return text_of(target, response, also=METHOD_REFUSED)
 
 
 def _address(target: Target, path: str, params: dict[str, Any]) -> str:

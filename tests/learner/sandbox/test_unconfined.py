@@ -89,7 +89,6 @@ def test_exporting_a_stored_run_does_not_run_its_code(tmp_path):
 
 
 def test_code_that_another_machine_runs_unconfined_is_refused_here(monkeypatch, tmp_path):
-    monkeypatch.setattr(transfers, "_can_transfer", lambda _: True)
     monkeypatch.setattr(transfers, "_unpack", lambda *_: None)
     (tmp_path / "about.json").write_text('{"reach": {}}')
     (tmp_path / transfers.RESULT).write_text("{}")
