@@ -37,6 +37,12 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(data)
 
+    def do_OPTIONS(self):
+        """The question before an upload. Only the first job exists."""
+        self.send_response(404 if self.path.startswith("/model/") else 200)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
     def do_PUT(self):
         """The upload of a model. Only the first job exists."""
         daemon = self.server.daemon
