@@ -13,7 +13,7 @@ from cli.printable import printable_answer
 from daemon.api import overlay as overlay_api
 from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
-from daemon.job.posting import member_versions, notices
+from daemon.job.posting import notices
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.training.checkpoint_folders import saved_runs
 from gossipd_study.drafts.drafted_job import draft_job
@@ -403,9 +403,6 @@ async def test_a_member_without_a_link_counts_only_if_it_is_known_to_be_ready(
             patch.setattr(notices, "MAX_PROGRAMS", 2)
             assert await counted()
         assert not await counted()
-        monkeypatch.setattr(member_versions, "SILENT_S", 0)  # a release that tells no version
-        a.catalogue.versions._silent_until.clear()
-        assert await counted()
 
 
 async def test_no_peer_of_a_sparse_graph_trains_before_the_last_owner_has_approved(peers, ring):

@@ -767,13 +767,10 @@ async def test_requests_for_other_runs_and_unknown_streams_are_refused(peers, sm
         for want, reason in [
             (Want(1, "9-other", "round", 1), "another job"),
             (Want(1, run, "secrets", -1), "there is no stream"),
-            (Want(1, run, "round", 1), "is not served"),
-            (Want(1, run, "round", 99), "is not served"),
+            *((Want(1, run, "round", n), "only for its partners") for n in (1, 6, 99, -1)),
         ]:
             with pytest.raises(FetchFailed, match=reason):
                 await one.job.provide(B, want)
-        assert (await one.job.provide(B, Want(1, run, "round", 6))).version == 6
-        assert (await one.job.provide(B, Want(1, run, "round", -1))).version == 6
         blob = await one.job.provide(B, Want(1, run, "model", -1))
         assert (blob.version, len(blob.data)) == (6, 4 * 650)
         assert bytes(blob.data) == one.model().numpy().tobytes()

@@ -153,7 +153,7 @@ async def test_a_best_model_of_an_earlier_release_is_marked_and_one_of_other_dat
             SAME,
             -0.5,
         )
-        assert TOO_GOOD in dict(progress(a.progress.to_json()))["best model"]
+        assert TOO_GOOD in dict(progress(await a.call("train.status")))["best model"]
 
         store.put({STORED: stored})
         a.progress.data.fingerprint = "other records"
