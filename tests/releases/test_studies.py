@@ -214,11 +214,14 @@ def test_a_page_that_was_left_between_two_steps_makes_the_same_study(released):
     assert not released.differences(job, submit_on_the_page(north))
 
 
-@pytest.mark.parametrize("upgraded", [SITES, SITES[1:]], ids=["all sites", "two sites"])
-def test_a_study_that_was_stopped_within_its_totals_gets_the_same_answer(released, upgraded):
+def test_a_study_that_was_stopped_within_its_totals_gets_the_same_answer(released):
     """South's rows count only through the matching that it has accepted on the release's page."""
-    if upgraded != SITES and released.commit != LAST.commit:
-        pytest.skip("this release does not link with today's")
+    check_resumed_totals(released, upgraded=SITES)
+    if released.commit == LAST.commit:  # only that release links with today's
+        check_resumed_totals(released, upgraded=SITES[1:])
+
+
+def check_resumed_totals(released, *, upgraded):
     released.sites.go_back_to("within the totals")
     for site in SITES:
         released.sites.start(site, TODAY if site in upgraded else released.commit)
