@@ -11,6 +11,9 @@ from tests.releases.networks import Network, outcome_of, stop
 from tests.releases.programs import LAST, TODAY
 from tests.releases.test_studies import LIMIT_S
 
+# Three learners of each release compile their kernels within the waits' time limits.
+pytestmark = pytest.mark.alone
+
 OWNERS = ("ann", "bob", "cy")
 ROUNDS = 60
 STOPS_IN = {"bob": 15, "ann": 30, "cy": 45}  # the founder is upgraded second
