@@ -138,9 +138,7 @@ def membership(node: Node) -> Finding:
         return Finding("members", "problem", lost)
     other_count = len(overlay.members.live()) - 1
     # `graph.wanted` are the members to which this peer should have a link.
-    # A member without a common version has a finding of its own.
-    incompatible = {conflict.peer for conflict in overlay.version_conflicts()}
-    missing_count = len(overlay.graph.wanted - overlay.links.keys() - incompatible)
+    missing = overlay.graph.wanted - overlay.links.keys()
     if not other_count and any(overlay.table.absent()):
         return Finding("members", "note", Message("this peer is alone: all others are away"))
     if not other_count:
@@ -152,8 +150,10 @@ def membership(node: Node) -> Finding:
                 Remedy("invite others (gossipctl invite), or wait", page="invite others, or wait"),
             ),
         )
-    if missing_count:
-        text = f"{other_count} other members; links to {missing_count} of them are missing"
+    if missing:
+        text = f"{other_count} other members; links to {len(missing)} of them are missing"
+        if missing <= {conflict.peer for conflict in overlay.version_conflicts()}:
+            return Finding("members", "note", Message(text, "the finding “versions” has the cause"))
         hint = "" if overlay.all_links else "behind a proxy, set HTTPS_PROXY at every start"
         return Finding("members", "problem", Message(text, "wait a minute", hint, SEE_OPERATIONS))
     return Finding(

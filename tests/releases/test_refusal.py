@@ -50,6 +50,9 @@ def test_a_member_that_has_skipped_a_release_is_back_when_the_other_has_too(netw
     await_advice(bob, f"upgrade gossipd at ann to {LAST.version} or later")
     await_advice(ann, "upgrade gossipd at this peer")
     assert not links(bob)
+    members = [one for one in bob.call("node.doctor")["findings"] if "members" in one.values()]
+    assert members
+    assert all("ok" not in one.values() and "wait a minute" not in str(one) for one in members)
 
     stop(ann.process)
     ann = network.daemon("ann", TODAY, "--no-learner")

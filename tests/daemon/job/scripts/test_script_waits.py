@@ -4,6 +4,7 @@ import pytest
 
 from daemon.job.state.topics import REASON
 from learner.job import reasons
+from overlay.machine.versions import VersionConflict
 from tests.daemon.test_scripts import linked, script_job, script_of
 
 NO_LEARNER = {"learner": {"enabled": False}}
@@ -13,7 +14,7 @@ async def wait_at(peer):
     return (await peer.call("train.status"))["script_wait"]
 
 
-async def test_a_founder_reads_who_is_missing_and_what_that_owner_types(peers):
+async def test_a_founder_reads_who_is_missing_and_what_that_owner_types(peers, monkeypatch):
     async with peers(certified=True) as start:
         ann = await start("ann")
         script = script_of(ann, 0)
@@ -42,6 +43,12 @@ async def test_a_founder_reads_who_is_missing_and_what_that_owner_types(peers):
         bob.vanish()
         await ann.until(lambda: not ann.overlay.members.is_live(bob.id))
         assert "bob is offline; its owner starts it again" in await wait_at(ann)
+
+        too_old = VersionConflict(bob.id, "bob", oldest=12, newest=24, at=0.0)
+        monkeypatch.setattr(ann.overlay, "version_conflicts", lambda: (too_old,))
+        wait = await wait_at(ann)
+        assert "upgrade gossipd at bob to 0.8.0" in wait
+        assert "offline" not in wait
         await ann.job.stop(True)
         script.ended()
 
