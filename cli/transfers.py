@@ -189,6 +189,7 @@ def _result_of(target: Target, response: HTTPResponse) -> Any:
 
 
 def _text_of(target: Target, response: HTTPResponse) -> str:
+    """Return the body of a transfer's response. Raises ControlError."""
     if response.status == 404:
         call(target, "train.status")  # its error explains an unknown job
     # `also` lets that status pass, so that `result_of` raises the method's own error.

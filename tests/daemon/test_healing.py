@@ -149,6 +149,10 @@ async def test_a_restarted_owner_loads_its_kernels_before_it_counts_as_ready(pee
         kinds = [type(command) for command in network.owners[-1].peer.learners[-1].commands]
         assert kinds.index(LoadKernels) < kinds.index(RunLocal)
 
+        await befall(start, network.owners, "restart", 5.0)  # a finished run needs none
+        await network.owners[-1].peer.until_state("finished")
+        assert LoadKernels() not in network.owners[-1].peer.learners[-1].commands
+
 
 @pytest.mark.gate
 async def test_a_restarted_owner_does_not_count_as_ready_before_its_script_has_loaded(peers):

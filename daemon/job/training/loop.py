@@ -278,7 +278,8 @@ class Loop:
         own_state = self._local.train_state()
         async with self._layout_errors():
             await self._bootstrapper.wait_for_neighbours(own_state)
-        await self._exchange.prepare(self._last_result.plan)
+        if not self._ending.is_due():
+            await self._exchange.prepare(self._last_result.plan)
         await self._await_script_to_resume(own_state)
         await self._catch_up.start(own_state)
         if self._configured.continues:
