@@ -97,7 +97,7 @@ def trial(
     """Run one of SCRIPTS at both owners together, then without a network at the owners in `alone`.
 
     Raises RuntimeError if a script fails, and TimeoutError."""
-    job = {"name": name, "algorithm": "dpsgd", "model": {"name": "script"}}
+    job = {"name": name, "algorithm": "dpsgd", "model": {"name": "script"}, "plan": {"auto": False}}
     peers[0].call("job.submit", job=job | {"training": {"min_peers": 2}}, fresh=True)
     beside_daemon = {
         owner: {"GOSSIPD_DATA_DIR": str(peer.data_dir)} for owner, peer in enumerate(peers)

@@ -83,6 +83,7 @@ def start_gossipd(processes: Processes, *, script: str) -> None:
     job = {
         "algorithm": {"name": "dpsgd", "weighting": "samples"},
         "model": {"name": "script"},
+        "plan": {"auto": False},
         "training": {
             "rounds": plan.rounds,
             "local_steps": LOCAL_STEPS,

@@ -101,8 +101,9 @@ def measure(source: Path, *, algorithm: str, weights: int, neighbours: int, roun
     PeerFailed, TimeoutError."""
     training = {"rounds": rounds, "local_steps": STEPS, "min_peers": neighbours + 1}
     job: dict[str, Any] = {"model": {"name": "script"}, "training": training}
+    job["gossip"] = {"wire": "fp32"}  # every release then sends whole models, without a plan
     if neighbours > 1:
-        job["gossip"] = {"topology": "complete"}
+        job["gossip"]["topology"] = "complete"
     if algorithm:
         job["algorithm"] = {"name": algorithm}
     with tempfile.TemporaryDirectory(prefix="gossipd-") as folder, contextlib.ExitStack() as stack:

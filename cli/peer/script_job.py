@@ -19,7 +19,7 @@ from typing import Any
 
 from gossipd.api.approval import ShownJob
 from gossipd.daemon import Daemon
-from learner.job.defaults import WEIGHTING, as_chosen_for, as_submitted, open_keys
+from learner.job.defaults import NAME, WEIGHTING, as_chosen_for, as_submitted, open_keys
 from learner.job.lengths import open_length_keys, with_length_of
 from learner.job.reading import default_script_job, job_from_table
 from learner.job.settings import Job
@@ -78,7 +78,15 @@ def _is_template(shown: ShownJob, job: Job) -> bool:
         for key, value in template["training"].items()
         if key not in length or length[key] is not None
     }
+    if "plan" not in template:  # an earlier release has stored it, and it keeps its meaning
+        job = _as_read_by_earlier_releases(job)
     return {**template, "training": training} == as_submitted(replace(job, names_graph=False))
+
+
+def _as_read_by_earlier_releases(job: Job) -> Job:
+    """Up to 0.8.0, a file that named its algorithm or training.local_steps got no plan."""
+    names_either = NAME in (job.algorithm_keys or ()) or "local_steps" in (job.length_keys or ())
+    return replace(job, leaves_plan=job.leaves_plan and not names_either, declines_plan=False)
 
 
 def _may_be_file_of(shown: ShownJob, job: Job) -> bool:

@@ -79,7 +79,9 @@ def kept_note(partial: dict[str, Any], job: Job) -> str:
 def is_unchanged(changed: Job, job: Job) -> bool:
     """Whether the job from `completed` is `job` again."""
     training = replace(changed.training, start=job.training.start)
-    return as_submitted(replace(changed, training=training)) == as_submitted(job)
+    # `completed` writes `plan.auto = false` also for a job of 0.8.0 that merely has no plan.
+    changed = replace(changed, training=training, declines_plan=job.declines_plan)
+    return as_submitted(changed) == as_submitted(job)
 
 
 def _with_algorithm_section(partial: dict[str, Any]) -> dict[str, Any]:

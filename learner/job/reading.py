@@ -2,7 +2,7 @@
 
 A script's job may leave open its algorithm, run length, plan and graph. Parsing gives every key a
 value, so this module records what was open in the fields `algorithm_keys`, `length_keys`,
-`leaves_plan` and `names_graph`.
+`leaves_plan`, `declines_plan` and `names_graph`.
 
 Rules kept here:
 - a job from the network is checked as strictly as a file;
@@ -133,15 +133,15 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     written_training = table.get("training", {})
     table = with_defaults(table)  # those of secure aggregation
     job = parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
-    # A user who names the algorithm gets no plan without asking for one.
-    leaves_name = algorithm_keys is not None and "name" not in algorithm_keys
+    is_script_file = algorithm_keys is not None  # and no copy of a posted job
     length_keys = None
     if job.trains_script and not is_posted:
         length_keys = tuple(key for key in LENGTH_KEYS if key in written_training)
     return replace(
         job,
         algorithm_keys=algorithm_keys,
-        leaves_plan=leaves_name and _leaves_plan(table),
+        leaves_plan=is_script_file and _leaves_plan(table),
+        declines_plan=is_script_file and not job.plan.is_named and _declines_plan(table),
         names_graph=length_keys is not None and has_default_graph(job) and _names_graph(table),
         length_keys=length_keys,
     )
@@ -177,14 +177,24 @@ def _waiting_for_a_partner(table: dict[str, Any]) -> dict[str, Any]:
 def _leaves_plan(table: dict[str, Any]) -> bool:
     """Whether a valid table leaves the plan to gossipd.
 
-    A user's file does so by having no [plan] and none of training.local_steps, training.delay and
-    gossip.wire. The table that is sent to a daemon has values for such keys in any case, so it has
-    an empty [plan] instead (`learner.job.defaults.as_submitted`).
+    A user's file does so by having none of [plan], training.delay and gossip.wire. The table that
+    is sent to a daemon has the last two in any case, so it has an empty [plan] instead
+    (`learner.job.defaults.as_submitted`).
     """
     if "plan" in table:
         return not table["plan"]
-    names_steps = {"local_steps", "delay"} & table.get("training", {}).keys()
-    return not names_steps and "wire" not in table.get("gossip", {})
+    return "delay" not in table.get("training", {}) and "wire" not in table.get("gossip", {})
+
+
+def _declines_plan(table: dict[str, Any]) -> bool:
+    """Whether a valid table that asks for no plan is known to switch it off on purpose.
+
+    Up to 0.8.0, the table that was sent to a daemon did not show why its job had no plan. Such a
+    table has no [plan], and both training.delay and gossip.wire.
+    """
+    if "plan" in table:
+        return bool(table["plan"])
+    return ("delay" in table.get("training", {})) != ("wire" in table.get("gossip", {}))
 
 
 def _names_graph(table: dict[str, Any]) -> bool:

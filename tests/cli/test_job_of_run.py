@@ -51,7 +51,7 @@ def test_what_a_file_leaves_open_is_no_change(tmp_path, text, current, chosen_ke
 
 
 @pytest.mark.parametrize(
-    ("text", "count"), [("", 0), ("plan.auto = false", 1), ("training.local_steps = 10", 1)]
+    ("text", "count"), [("", 0), ("plan.auto = false", 1), ("training.local_steps = 10", 0)]
 )
 def test_a_file_can_switch_off_the_default_plan(tmp_path, text, count):
     file = tmp_path / "job.toml"

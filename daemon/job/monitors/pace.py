@@ -112,13 +112,6 @@ class Pace:
         )
 
     @property
-    def _local_steps(self) -> str:
-        """The name of `training.local_steps` for a remedy. Setting it turns the automatic plan off,
-        so the text adds `plan.auto` where the job would lose its plan."""
-        could_lose_plan = may_plan_turns(self.job) and not self.job.plan.is_named
-        return "training.local_steps" + (" (with plan.auto = true)" if could_lose_plan else "")
-
-    @property
     def _has_fragments(self) -> bool:
         return self.job.gossip.fragments > 1
 
@@ -181,7 +174,7 @@ class Pace:
             f"the connection to {slow} of {neighbours} neighbours is too slow for a round: a"
             f" message of {self.message_bytes / 1e6:.1f} MB{duration}",
             Remedy(
-                f"{effect}. {self._remedy_prefix}{remedy} more {self._local_steps} per round,"
+                f"{effect}. {self._remedy_prefix}{remedy} more training.local_steps per round,"
                 " or a smaller model",
                 page=TELL_LEADER,
             ),
@@ -202,7 +195,7 @@ class Pace:
         elif job.privacy.secure_aggregation:  # secure aggregation does not allow the async mode
             remedy = "fewer training.local_steps, or a smaller model"
         else:
-            remedy = f'fewer {self._local_steps}, a smaller model, or training.mode = "async"'
+            remedy = 'fewer training.local_steps, a smaller model, or training.mode = "async"'
         times = (
             f"its local work takes {local_s:.1f} s, and they finished theirs {early_s:.1f} s"
             " earlier"

@@ -217,9 +217,6 @@ class TimeReport:
         training = self._job.training
         if training.round_s:
             return "a longer training.round_s"
-        # The job has its plan only by default, and setting `local_steps` would turn that off.
-        if self._has_plan and not self._job.plan.is_named:
-            return "more training.local_steps and plan.auto = true"
         return f"more training.{'local_epochs' if training.local_epochs else 'local_steps'}"
 
     def _submit_with(self, change: str) -> str:

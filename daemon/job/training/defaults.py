@@ -1,7 +1,7 @@
 """Chooses the algorithm for a script's job whose file names none, and tells all members so.
 
-The choice is between scaffold and plain dpsgd; `learner.job.defaults` has the rule. If the job does
-not say how to send its models either, it gets a plan.
+The choice is between scaffold and plain dpsgd; `learner.job.defaults` has the rule. A job that does
+not say how to send its models gets a plan, also if it names its algorithm.
 
 The chosen algorithm is written into the posted job, which then looks like any other job. The leader
 sends all else about the choice separately, as a `Choice` in a notice on the topic DEFAULTS. It
@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from daemon.job.posting.board import JobBoard
@@ -172,9 +172,7 @@ class Defaults:
                 for key in last_choice.keys
                 if getattr(job.algorithm, key) == getattr(current_algorithm, key)
             )
-            wants_plan = (
-                last_choice.plans and job.training.local_steps == posted.job.training.local_steps
-            )
+            wants_plan = last_choice.plans
             is_graph_open = is_graph_open and last_choice.mixes_with_all
             traits = script or last_choice.script
             # A script's submission keeps the last choice if the script reports nothing new about
@@ -182,20 +180,16 @@ class Defaults:
             is_decided = traits == last_choice.script or self._has_trained(posted, runs)
             if script is not None and is_decided and open_settings == last_choice.keys:
                 return job, last_choice
-        if NAME not in open_settings:
-            return job, Choice(mixes_with_all=is_graph_open and job.plan.auto, scales_steps=True)
-        job, reason = choose(job, open_settings, script=traits, earlier=self._last_trained(runs))
+        choice = Choice(scales_steps=True)
+        if NAME in open_settings:
+            earlier = self._last_trained(runs)
+            job, reason = choose(job, open_settings, script=traits, earlier=earlier)
+            choice = replace(choice, keys=open_settings, reason=reason[:MAX_REASON], script=traits)
         # Scripts for the Flower framework get no plan. They are recognized by `uncorrected`, the
         # reason that a script gives if it cannot use scaffold.
         wants_plan = wants_plan and may_plan_turns(job) and traits.uncorrected != IS_FLOWER
-        return job, Choice(
-            keys=open_settings,
-            reason=reason[:MAX_REASON],
-            script=traits,
-            plans=wants_plan,
-            mixes_with_all=is_graph_open and (wants_plan or job.plan.auto),
-            scales_steps=True,
-        )
+        mixes_with_all = is_graph_open and (wants_plan or job.plan.auto)
+        return job, replace(choice, plans=wants_plan, mixes_with_all=mixes_with_all)
 
     def announce(self, posted: PostedJob, choice: Choice) -> None:
         """Tell all members the choice for a job that this peer has submitted."""

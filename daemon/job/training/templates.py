@@ -36,7 +36,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.checkpoint_folders import SavedRun, earlier_runs
 from daemon.job.training.defaults import Choice, Defaults
 from daemon.storage import audit
-from learner.job.defaults import WEIGHTING, as_submitted
+from learner.job.defaults import NAME, WEIGHTING, as_submitted
 from learner.job.lengths import (
     DEFAULTS,
     as_written,
@@ -214,10 +214,11 @@ def template_of(posted: Job, choice: Choice) -> Job:
         choice.scales_steps and (choice.plans or posted.plan.auto) and leaves_graph(job)
     )
     job = replace(job, names_graph=could_mix_with_all and not choice.mixes_with_all)
-    if not choice.keys:  # the file named the algorithm
+    if not choice.keys and not choice.plans:  # the file has left nothing else open
         return job
-    # gossipd has chosen the algorithm, so the file has at most the weighting in [algorithm].
-    written = () if WEIGHTING in choice.keys else (WEIGHTING,)
+    # gossipd has chosen the algorithm, or the file has named one that can have a plan. These have
+    # no keys in [algorithm] but the name and the weighting.
+    written = tuple(key for key in (NAME, WEIGHTING) if key not in choice.keys)
     return replace(job, algorithm_keys=written, leaves_plan=choice.plans)
 
 

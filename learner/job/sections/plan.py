@@ -17,8 +17,8 @@ class PlanSettings:
     auto: bool = setting(
         False,
         "gossipd chooses bits and rounds from the measured times of steps and transfers."
-        " A job for scripts has this unless it names its algorithm, gossip.wire,"
-        " training.local_steps, training.delay or a key of this section",
+        " A job for scripts with scaffold or dpsgd has this unless it names gossip.wire,"
+        " training.delay or a key of this section",
         since=22,
         continues=True,
     )

@@ -42,7 +42,8 @@ def test_all_else_keeps_its_value_and_stays_open_if_it_was(table):
 def test_defaults_that_depend_on_a_changed_setting_follow_it():
     secure = read(completed({"privacy": {"secure_aggregation": True}}, read(SCRIPT)))
     assert (secure.gossip.topology, secure.training.min_peers) == ("complete", 1)
-    assert not read(completed({"algorithm": "dpsgd"}, read(SCRIPT))).leaves_plan
+    assert read(completed({"algorithm": "dpsgd"}, read(SCRIPT))).leaves_plan
+    assert not read(completed({"gossip": {"wire": "fp32"}}, read(SCRIPT))).leaves_plan
 
 
 def test_a_fresh_start_is_not_repeated():

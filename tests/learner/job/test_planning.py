@@ -107,8 +107,9 @@ def script_job(**table):
     [
         ({}, True),
         ({"training": {"min_peers": 3, "rounds": 9}, "algorithm": {"weighting": "samples"}}, True),
-        ({"algorithm": "scaffold"}, False),
-        ({"training": {"local_steps": 10}}, False),
+        ({"algorithm": "scaffold"}, True),
+        ({"training": {"local_steps": 10}}, True),
+        ({"algorithm": "dpsgd", "plan": {"auto": False}}, False),
         ({"training": {"delay": 0}}, False),
         ({"gossip": {"wire": "fp32"}}, False),
         ({"plan": {"auto": False}}, False),

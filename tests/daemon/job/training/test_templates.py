@@ -74,10 +74,15 @@ def script_job(**training):
     )
 
 
+async def run_with(peer, job):
+    """Submit a job as `gossipd run --job` does."""
+    daemon = SimpleNamespace(call=lambda method, **params: call(None, method, params))
+    await beside(peer, lambda: submit_job(daemon, job))
+
+
 async def with_file(peer, **training):
     """Do what `gossipd run --job` does with a file that has this [training]."""
-    daemon = SimpleNamespace(call=lambda method, **params: call(None, method, params))
-    await beside(peer, lambda: submit_job(daemon, script_job(**training)))
+    await run_with(peer, script_job(**training))
 
 
 def length_at(peer):
@@ -210,13 +215,83 @@ async def test_a_copy_of_the_job_keeps_what_its_owner_has_left_open(peers, capsy
         assert (await leader.call("job.show"))["has_plan"]
 
 
-async def test_a_file_without_its_local_steps_switches_the_plan_on(peers):
+def file_with(**table):
+    return job_from_table({"model": {"name": "script"}, **table}, source="test")
+
+
+async def has_plan(peer):
+    return (await peer.call("job.show"))["has_plan"]
+
+
+NAMED = {"algorithm": "dpsgd", "training": {"local_steps": 4}}
+
+
+@pytest.mark.parametrize(
+    ("table", "is_planned"),
+    [
+        (NAMED, True),
+        (NAMED | {"algorithm": "scaffold"}, True),
+        ({"training": {"local_steps": 4}}, True),
+        (NAMED | {"algorithm": "gossip-nesterov"}, False),
+        (NAMED | {"plan": {"auto": False}}, False),
+    ],
+)
+async def test_a_named_algorithm_or_length_of_a_round_keeps_the_plan(peers, table, is_planned):
     async with peers() as start:
         ann = await start("ann", **NO_LEARNER)
-        for training, has_plan in (({"local_steps": 10}, False), ({}, True), ({"delay": 0}, False)):
-            await with_file(ann, **training)
+        await run_with(ann, file_with(**table))
+        assert await planned(ann, 20) == (5, 4)
+        shown = await ann.call("job.show")
+        assert shown["has_plan"] is shown["mixes_with_all"] is is_planned
+        assert "plan" not in ann.job.posted.job.to_json()  # 0.8.0 reads it from the choice
+
+
+@pytest.mark.parametrize("off", [{"plan": {"auto": False}}, {"gossip": {"wire": "fp32"}}], ids=str)
+async def test_a_changed_file_switches_the_plan_off_and_on(peers, off):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        for table in NAMED, NAMED | off, NAMED:
+            await run_with(ann, file_with(**table))
             await planned(ann, 20)
-            assert (await ann.call("job.show"))["has_plan"] is has_plan
+            assert await has_plan(ann) is (table is NAMED)
+            run = ann.job.run
+            await run_with(ann, file_with(**table))
+            assert ann.job.run == run
+
+
+@pytest.mark.parametrize(
+    "table",
+    [NAMED, {"training": {"local_steps": 4}}, {"algorithm": "noloco"}, {"plan": {"auto": False}}],
+    ids=str,
+)
+async def test_a_stored_job_of_0_8_goes_on_without_a_plan(peers, table):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        stored = as_submitted(file_with(**table))
+        del stored["plan"]
+        await ann.call("job.submit", job=stored)
+        await planned(ann, 20)
+        run = ann.job.run
+        await run_with(ann, file_with(**table))
+        await ann.call("job.submit", job=table)  # as a partial file
+        await planned(ann, 20)
+        assert ann.job.run == run
+        assert not await has_plan(ann)
+
+
+async def test_a_new_leader_keeps_the_plan_of_a_named_algorithm_and_can_end_it(peers):
+    async with peers(certified=True) as start:
+        ann = await start("ann", **NO_LEARNER)
+        ticket = (await ann.call("network.invite", role="issuer"))["ticket"]
+        bob = await start("bob", ticket=ticket, **NO_LEARNER)
+        await run_with(ann, file_with(**NAMED))
+        await bob.until(lambda: bob.job.run == ann.job.run and bob.job.defaults.current())
+        await bob.call("job.repeat")
+        assert await planned(bob, 20) == (5, 4)
+        assert await has_plan(bob)
+        await bob.call("job.submit", toml="plan.auto = false")
+        assert not await has_plan(bob)
+        assert bob.job.posted.job.algorithm.name == "dpsgd"
 
 
 async def test_a_client_of_flower_plans_anew_and_keeps_what_is_written(peers):
