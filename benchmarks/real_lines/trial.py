@@ -20,7 +20,7 @@ from typing import Any
 from benchmarks.helpers.namespaces import Host
 from benchmarks.helpers.processes import machine_ticks
 from benchmarks.helpers.round_costs import with_program
-from benchmarks.quality.__main__ import RELEASE_COMMIT, ROOT
+from benchmarks.quality.__main__ import ROOT
 from benchmarks.real_lines.lines import (
     UPLOAD_STEPS,
     dropping_link,
@@ -44,6 +44,7 @@ from cli.local.daemons import (
 )
 from learner.lab.run import torch_threads
 
+RELEASE_COMMIT = "b7cd5bc0"
 PORT = 7400  # each host has its own namespace, so it is always free
 START_S = 600.0  # for many processes that import PyTorch at the same time
 POLL_S = 0.5
