@@ -1,20 +1,22 @@
-"""Compare the default algorithm with FedAvg and release 0.7.0, at equal steps and turns.
+"""Compare gossipd with FedAvg at equal steps, and with FedAvg and DiLoCo in equal time.
 
-    python -m benchmarks.quality --data DIR [--tasks NAME …] [--methods NAME …] [--results FILE]
+    python -m benchmarks.quality --data DIR [--exchanges NAME …] [--tasks NAME …] [--results FILE]
 
-DIR has MNIST/raw and banking-questions. Fashion-MNIST is from Debian's dataset-fashion-mnist, and
-0.7.0 from the git history. The laboratory runs a real script for each owner, without the guard. All
-methods get the same splits, first weights and batches. Each task has a constant and a linearly
-falling rate, and two exchanges: whole models every 10 steps, and 3 bits a weight every 30.
+DIR has MNIST/raw and banking-questions. Fashion-MNIST is from Debian's dataset-fashion-mnist. The
+laboratory runs a real script for each owner, without the guard. All methods get the same splits,
+first weights and batches. Each task has a constant and a linearly falling rate. With --results, an
+interrupted measurement goes on where it stopped.
 
-`pooled` is one script with all records and the batches of all owners. `undamped` is the default
-with its damping held at 1. With --results, an interrupted measurement goes on where it stopped.
+At equal steps, `whole` exchanges whole models every 10 steps, and `planned` 3 bits a weight every
+30. `pooled` is one script with all records and the batches of all owners. `undamped` is the default
+with its damping held at 1. Exit code 1 if the default is behind FedAvg by more than 2 points (5 %
+of an error) in more than four cases, or in one with IID data; if it collapses; or if it lacks a
+lead that `report.MIN_LEADS` names.
 
-The exchange `overlap` has whole models every 30 steps, 20 of which are taken during the exchange.
-
-Exit code 1 if the default is behind FedAvg by more than 2 points (5 % of an error) in more than
-four cases, or in one with IID data; if it collapses; if it lacks a lead that `report.MIN_LEADS`
-names; or if its mean accuracy is below 0.7.0's.
+With `--exchanges equal-time`, an exchange takes as long as 16 steps, or 24 in the two deep tasks.
+`streamed` trains meanwhile. `waiting`, `fedavg` and `diloco` wait, and so take about two thirds of
+the steps. The last two send whole models, but wait no longer for them. Exit code 1 if `streamed` is
+behind `waiting` in more than four cases, or if it collapses.
 """
 
 from __future__ import annotations
@@ -22,7 +24,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -34,12 +35,20 @@ from pathlib import Path
 from benchmarks.helpers.processes import machine
 from benchmarks.quality.fragile import FRAGILE
 from benchmarks.quality.report import print_report
-from benchmarks.quality.runs import EXCHANGES, METHODS, POOLED, RATES, RELEASE, Run, read_results
-from benchmarks.quality.tasks import TASKS, steps_of
+from benchmarks.quality.runs import (
+    EQUAL_TIME,
+    EXCHANGES,
+    METHODS,
+    RATES,
+    UNDAMPED,
+    Run,
+    read_results,
+)
+from benchmarks.quality.tasks import DEEP_TASKS, TASKS, steps_of
 from cli.local.daemons import interrupt_on_sigterm
 
 ROOT = Path(__file__).parents[2]
-RELEASE_COMMIT = "b7cd5bc0"
+ALL_TASKS = (*TASKS, *FRAGILE)
 
 
 def parse(argv: list[str] | None) -> argparse.Namespace:
@@ -50,12 +59,17 @@ def parse(argv: list[str] | None) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    tasks = [*TASKS, *FRAGILE]
+    usual_methods = [method for method in METHODS if method != UNDAMPED]
     add("--data", type=Path, required=True, metavar="DIR")
-    add("--tasks", nargs="+", choices=tasks, default=tasks)
+    add(
+        "--tasks",
+        nargs="+",
+        choices=ALL_TASKS,
+        help="default: all, the deep ones only in equal time",
+    )
     add("--rates", nargs="+", choices=RATES, default=RATES)
     add("--exchanges", nargs="+", choices=EXCHANGES, default=["whole", "planned"])
-    add("--methods", nargs="+", choices=METHODS, default=METHODS[:4])
+    add("--methods", nargs="+", choices=METHODS, default=usual_methods)
     add("--seeds", nargs="+", type=int, default=[1, 2, 3])
     add("--steps", type=int, help="a multiple of 30; default: each task's own")
     add("--results", type=Path, metavar="FILE", help="default: a temporary one")
@@ -64,18 +78,33 @@ def parse(argv: list[str] | None) -> argparse.Namespace:
     given = parser.parse_args(argv)
     if given.steps is not None and (given.steps <= 0 or given.steps % 30):
         parser.error(f"--steps must be a positive multiple of 30, not {given.steps}")
+    if not runs_of(given):
+        parser.error("these --methods do not go with these --exchanges; see --help")
     return given
 
 
-def measure(runs: list[Run], source: Path, data: Path, results: Path, processes: int) -> None:
-    """Simulate runs with the gossipd in the folder `source`."""
+def runs_of(given: argparse.Namespace) -> list[Run]:
+    """List the runs that the command line asks for."""
+    runs = []
+    tasks = given.tasks or ALL_TASKS
+    for task, rate, exchange in product(tasks, given.rates, given.exchanges):
+        if task in DEEP_TASKS and exchange != EQUAL_TIME and not given.tasks:
+            continue
+        methods = [method for method in given.methods if method in EXCHANGES[exchange]]
+        for method, seed in product(methods, given.seeds):
+            runs.append(Run(task, rate, exchange, method, seed, given.steps or steps_of(task)))
+    return runs
+
+
+def measure(runs: list[Run], data: Path, results: Path, processes: int) -> None:
+    """Simulate runs, and append their scores to `results`."""
 
     def work(share: list[Run]) -> None:
         subprocess.run(
             [sys.executable, "-m", "benchmarks.quality.worker", data.resolve(), results.resolve()],
             input="\n".join(json.dumps(asdict(run)) for run in share),
-            cwd=source,
-            env=os.environ | {"PYTHONPATH": str(source)},
+            cwd=ROOT,
+            env=os.environ | {"PYTHONPATH": str(ROOT)},
             text=True,
             check=True,
         )
@@ -84,34 +113,17 @@ def measure(runs: list[Run], source: Path, data: Path, results: Path, processes:
         list(pool.map(work, filter(None, (runs[first::processes] for first in range(processes)))))
 
 
-def unpack_release(folder: Path) -> Path:
-    """Put the release into a folder, with today's tasks."""
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", RELEASE_COMMIT])
-    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    shutil.copytree(Path(__file__).parent, folder / "benchmarks" / "quality", dirs_exist_ok=True)
-    return folder
-
-
 def main(argv: list[str] | None = None) -> int:
     """Measure the missing runs, and print the report."""
     given = parse(argv)
     interrupt_on_sigterm()
     print(machine(), file=sys.stderr)
-    cases = product(given.tasks, given.rates, given.exchanges, given.methods, given.seeds)
-    runs = [
-        Run(task, rate, exchange, method, seed, given.steps or steps_of(task))
-        for task, rate, exchange, method, seed in cases
-        if method != POOLED or exchange == "whole"
-    ]
+    runs = runs_of(given)
     with tempfile.TemporaryDirectory(prefix="gossipd-") as name:
         file = given.results or Path(name) / "results.jsonl"
         results = read_results(file)
         due = [run for run in runs if run not in results and not given.report]
-        measure(
-            [run for run in due if run.method != RELEASE], ROOT, given.data, file, given.processes
-        )
-        if of_release := [run for run in due if run.method == RELEASE]:
-            measure(of_release, unpack_release(Path(name)), given.data, file, given.processes)
+        measure(due, given.data, file, given.processes)
         results = read_results(file)
     return 0 if print_report({run: results[run] for run in runs if run in results}) else 1
 

@@ -18,10 +18,11 @@ import gossipd.attaching
 def main(run_json: str, records_file: str) -> None:
     """Train until the laboratory ends the run. The first owner scores the model."""
     from benchmarks.quality.fragile import FRAGILE, FragileScript
-    from benchmarks.quality.runs import EXCHANGES, POOLED, Run
+    from benchmarks.quality.runs import POOLED, Run
     from benchmarks.quality.tasks import TASKS, Script, constant, owners_of
 
     run = Run(**json.loads(run_json))
+    steps = run.turns * run.turn_steps
     owner, _ = gossipd.part()
     owners = owners_of(run.task)
     torch.set_flush_denormal(True)
@@ -36,9 +37,8 @@ def main(run_json: str, records_file: str) -> None:
         if run.method == POOLED:
             task = replace(task, batch=task.batch * owners)
             records = replace(records, parts=[numpy.concatenate(records.parts)])
-        script = Script(task, records, owner, steps=run.steps, seed=run.seed)
+        script = Script(task, records, owner, steps=steps, seed=run.seed)
     rates = [(group, group["lr"]) for each in script.optimizers for group in each.param_groups]
-    turn_steps, _ = EXCHANGES[run.exchange]
     peer = gossipd.attach(
         script.model,
         script.optimizers,
@@ -49,8 +49,8 @@ def main(run_json: str, records_file: str) -> None:
     while not peer.finished:
         if run.rate == "falling":
             for group, rate in rates:
-                group["lr"] = rate * max(0.0, 1 - step / run.steps)
-        if run.task == "fresh-sgd" and step % turn_steps == 0:  # as a Flower client does
+                group["lr"] = rate * max(0.0, 1 - step / steps)
+        if run.task == "fresh-sgd" and step % run.turn_steps == 0:  # as a Flower client does
             script.optimizers[0].state.clear()
         script.step()
         step += 1

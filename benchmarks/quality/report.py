@@ -1,4 +1,4 @@
-"""Prints the scores, and says where the default is behind a baseline."""
+"""Prints the scores, and says where gossipd is behind a baseline."""
 
 from __future__ import annotations
 
@@ -7,13 +7,22 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from statistics import fmean
 
-from benchmarks.quality.runs import DEFAULT, FEDAVG, METHODS, RELEASE, Results
-from benchmarks.quality.tasks import LATER_TASKS, scores_error, steps_of
+from benchmarks.quality.runs import (
+    DEFAULT,
+    DILOCO,
+    EQUAL_TIME,
+    FEDAVG,
+    METHODS,
+    STREAMED,
+    WAITING,
+    Results,
+)
+from benchmarks.quality.tasks import DEEP_TASKS, LATER_TASKS, scores_error, steps_of
 
 MAX_POINTS = 2.0
 MAX_ERROR_SHARE = 0.05
 MAX_BEHIND = 4  # cases
-COLLAPSE = 0.5  # a run with less than this share of FedAvg's lowest accuracy has collapsed
+COLLAPSE = 0.5  # a run with less than this share of a baseline's lowest accuracy has collapsed
 # The least lead over FedAvg, in points or in per cent of its error, with each task's own steps.
 # `adam-one-class` and `heads` lose theirs without the correction, and `short-sgd` without momentum.
 MIN_LEADS = {
@@ -47,22 +56,38 @@ def print_report(results: Results) -> bool:
         cases[run.task, run.rate, run.exchange][run.method].append(
             diverged if score is None else score
         )
-    methods = [method for method in METHODS if any(run.method == method for run in results)]
-    for title, is_later in (
-        ("Tasks", False),
-        ("Tasks added after the constants were frozen", True),
-    ):
-        shown = [case for case in cases if (case[0] in LATER_TASKS) == is_later]
-        if shown:
-            print(f"\n{title}:\n\n| task | rate | exchange | {' | '.join(methods)} | behind |")
-            print(f"|---|---|---|{'--:|' * len(methods)}---|")
-        for case in shown:
-            scores = cases[case]
+    in_equal_time = {case: scores for case, scores in cases.items() if case[2] == EQUAL_TIME}
+    at_equal_steps = {case: scores for case, scores in cases.items() if case[2] != EQUAL_TIME}
+    holds = True
+    if at_equal_steps:
+        _print_tables(at_equal_steps, DEFAULT)
+        holds &= _print_verdict_on_default(at_equal_steps)
+        if all(run.steps == steps_of(run.task) for run in results):
+            holds &= _print_leads(at_equal_steps)
+    if in_equal_time:
+        _print_tables(in_equal_time, STREAMED)
+        holds &= _print_verdict_on_streaming(in_equal_time)
+    return holds
+
+
+def _print_tables(cases: Cases, judged: str) -> None:
+    """Print the mean scores. The last column names the baselines that `judged` is behind."""
+    methods = [method for method in METHODS if any(method in scores for scores in cases.values())]
+    for title in dict.fromkeys(_title_of(task) for task, _, _ in cases):
+        print(f"\n{title}:\n\n| task | rate | exchange | {' | '.join(methods)} | behind |")
+        print(f"|---|---|---|{'--:|' * len(methods)}---|")
+        for case, scores in cases.items():
+            if _title_of(case[0]) != title:
+                continue
             cells = [f"{fmean(scores[name]):.4g}" if name in scores else "" for name in methods]
-            print(f"| {' | '.join([*case, *cells, ', '.join(_better(case[0], scores))])} |")
-    holds = _print_verdicts(cases)
-    has_own_steps = all(run.steps == steps_of(run.task) for run in results)
-    return (not has_own_steps or _print_leads(cases)) and holds
+            better = ", ".join(_better_than(judged, case[0], scores))
+            print(f"| {' | '.join([*case, *cells, better])} |")
+
+
+def _title_of(task: str) -> str:
+    if task in DEEP_TASKS:
+        return "Deep tasks"
+    return "Tasks added after the constants were frozen" if task in LATER_TASKS else "Tasks"
 
 
 def _print_leads(cases: Cases) -> bool:
@@ -78,42 +103,78 @@ def _print_leads(cases: Cases) -> bool:
     return holds
 
 
-def _print_verdicts(cases: Cases) -> bool:
-    compared = {
-        case: scores for case, scores in cases.items() if {DEFAULT, FEDAVG} <= scores.keys()
-    }
-    behind = [task for (task, _, _), scores in compared.items() if FEDAVG in _better(task, scores)]
+def _print_verdict_on_default(cases: Cases) -> bool:
+    compared = _with_both(cases, DEFAULT, FEDAVG)
+    behind = _tasks_behind(compared, DEFAULT, FEDAVG)
     with_iid_data = sum(task.startswith("iid-") for task in behind)
-    collapsed = sum(_has_collapsed(task, scores) for (task, _, _), scores in compared.items())
+    collapsed = _count_collapses(compared, DEFAULT)
     print(
         f"\nThe default is behind FedAvg in {len(behind)} of {len(compared)} cases (bound:"
         f" {MAX_BEHIND}), {with_iid_data} of them with IID data. It collapses in {collapsed}."
     )
-    holds = len(behind) <= MAX_BEHIND and not with_iid_data and not collapsed
+    _print_mean_accuracies(compared)
+    return len(behind) <= MAX_BEHIND and not with_iid_data and not collapsed
 
-    accuracies = [
-        scores
-        for (task, _, _), scores in compared.items()
-        if RELEASE in scores and not scores_error(task)
-    ]
+
+def _print_verdict_on_streaming(cases: Cases) -> bool:
+    compared = _with_both(cases, STREAMED, WAITING)
+    behind = _tasks_behind(compared, STREAMED, WAITING)
+    collapsed = _count_collapses(cases, STREAMED)
+    print(
+        f"\nStreaming is behind the waiting plan in {len(behind)} of {len(compared)} cases (bound:"
+        f" {MAX_BEHIND}). It collapses in {collapsed}."
+    )
+    _print_mean_accuracies(cases)
+    return len(behind) <= MAX_BEHIND and not collapsed
+
+
+def _print_mean_accuracies(cases: Cases) -> None:
+    """Print the mean of each method that has run all cases with an accuracy."""
+    accuracies = [scores for (task, _, _), scores in cases.items() if not scores_error(task)]
     if not accuracies:
-        return holds
-    means = {
-        method: fmean(fmean(scores[method]) for scores in accuracies)
-        for method in (FEDAVG, RELEASE, DEFAULT)
-    }
-    print("Mean accuracy:", ", ".join(f"{method} {mean:.1f}" for method, mean in means.items()))
-    return holds and means[DEFAULT] >= means[RELEASE]
+        return
+    means = [
+        f"{method} {fmean(fmean(scores[method]) for scores in accuracies):.1f}"
+        for method in METHODS
+        if all(method in scores for scores in accuracies)
+    ]
+    print(f"Mean accuracy in {len(accuracies)} cases: {', '.join(means)}")
 
 
-def _has_collapsed(task: str, scores: Mapping[str, Sequence[float]]) -> bool:
-    """Whether one seed has diverged or has hardly learnt, although FedAvg learns with all seeds."""
+def _with_both(cases: Cases, method: str, baseline: str) -> Cases:
+    return {case: scores for case, scores in cases.items() if {method, baseline} <= scores.keys()}
+
+
+def _tasks_behind(cases: Cases, method: str, baseline: str) -> list[str]:
+    """Name the task of each case in which `method` is behind `baseline`."""
+    return [
+        task
+        for (task, _, _), scores in cases.items()
+        if is_behind(task, scores[method], scores[baseline])
+    ]
+
+
+def _count_collapses(cases: Cases, method: str) -> int:
+    return sum(
+        any(_has_collapsed(task, scores[method], scores[name]) for name in _baselines(scores))
+        for (task, _, _), scores in cases.items()
+        if method in scores
+    )
+
+
+def _has_collapsed(task: str, scores: Sequence[float], baseline: Sequence[float]) -> bool:
+    """Whether one seed has diverged or has hardly learnt, although the baseline learns with all."""
     if scores_error(task):
-        return max(scores[FEDAVG]) < max(scores[DEFAULT]) == math.inf
-    return min(scores[DEFAULT]) < COLLAPSE * min(scores[FEDAVG])
+        return max(baseline) < max(scores) == math.inf
+    return min(scores) < COLLAPSE * min(baseline)
 
 
-def _better(task: str, scores: Mapping[str, Sequence[float]]) -> list[str]:
-    """Name the baselines that the default is behind."""
-    baselines = [name for name in (FEDAVG, RELEASE) if name in scores and DEFAULT in scores]
-    return [name for name in baselines if is_behind(task, scores[DEFAULT], scores[name])]
+def _baselines(scores: Mapping[str, Sequence[float]]) -> list[str]:
+    return [name for name in (FEDAVG, DILOCO, WAITING) if name in scores]
+
+
+def _better_than(method: str, task: str, scores: Mapping[str, Sequence[float]]) -> list[str]:
+    """Name the baselines that `method` is behind."""
+    if method not in scores:
+        return []
+    return [name for name in _baselines(scores) if is_behind(task, scores[method], scores[name])]

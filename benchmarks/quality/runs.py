@@ -1,21 +1,42 @@
-"""The runs of the benchmark, and its file of results."""
+"""The runs of the benchmark, and its file of results.
+
+In the comparison in *equal time*, the unit of time is one step, and a whole compressed exchange
+takes E steps. The streamed plan has turns of E steps, and waits only for its last exchange. The
+other methods have turns of 2E steps, and wait for each exchange. So in the time of k such turns and
+their exchanges, they take 2kE steps, and the streamed plan takes (3k − 1)E.
+"""
 
 from __future__ import annotations
 
 import json
+import math
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from benchmarks.quality.tasks import DEEP_TASKS
+
 POOLED = "pooled"
 FEDAVG = "fedavg"
-RELEASE = "0.7.0"
+DILOCO = "diloco"
 DEFAULT = "default"
 UNDAMPED = "undamped"
-METHODS = (POOLED, FEDAVG, RELEASE, DEFAULT, UNDAMPED)
+WAITING = "waiting"
+STREAMED = "streamed"
+METHODS = (POOLED, FEDAVG, DILOCO, DEFAULT, UNDAMPED, WAITING, STREAMED)
 RATES = ("constant", "falling")
-# The steps of a turn, and gossipd's bits for each weight. FedAvg always sends whole models.
-EXCHANGES = {"whole": (10, 0.0), "planned": (30, 3.0), "whole-30": (30, 0.0), "overlap": (30, 0.0)}
-OVERLAP_STEPS = 20  # of the exchange "overlap". FedAvg has none
+
+EQUAL_TIME = "equal-time"
+# The exchanges that are compared at equal steps, with the steps of a turn.
+TURN_STEPS = {"whole": 10, "planned": 30, "whole-30": 30}
+# The methods that each exchange can run.
+EXCHANGES = {
+    "whole": (POOLED, FEDAVG, DEFAULT, UNDAMPED),
+    "planned": (FEDAVG, DEFAULT, UNDAMPED),
+    "whole-30": (FEDAVG, DEFAULT, UNDAMPED),
+    EQUAL_TIME: (FEDAVG, DILOCO, WAITING, STREAMED),
+}
+EXCHANGE_STEPS = 16  # E
+DEEP_EXCHANGE_STEPS = 24  # E for the deep tasks
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +48,26 @@ class Run:
     exchange: str
     method: str
     seed: int
-    steps: int
+    steps: int  # In equal time, this is the time. It is rounded up to whole turns.
+
+    @property
+    def turn_steps(self) -> int:
+        """The steps between two exchanges of a weight."""
+        if self.exchange != EQUAL_TIME:
+            return TURN_STEPS[self.exchange]
+        return self._exchange_steps if self.method == STREAMED else 2 * self._exchange_steps
+
+    @property
+    def turns(self) -> int:
+        """The number of turns."""
+        if self.exchange != EQUAL_TIME:
+            return self.steps // self.turn_steps
+        waiting_turns = math.ceil(self.steps / (3 * self._exchange_steps))
+        return 3 * waiting_turns - 1 if self.method == STREAMED else waiting_turns
+
+    @property
+    def _exchange_steps(self) -> int:
+        return DEEP_EXCHANGE_STEPS if self.task in DEEP_TASKS else EXCHANGE_STEPS
 
 
 Results = dict[Run, float | None]  # the score; None if training has diverged

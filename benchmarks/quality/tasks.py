@@ -68,15 +68,17 @@ def mlp(width: int = 64) -> nn.Module:
 
 
 class Transformer(nn.Module):
-    """Two causal layers that predict the next character."""
+    """Causal layers that predict the next character."""
 
-    def __init__(self, width: int = 32) -> None:
+    def __init__(self, width: int = 32, *, depth: int = 2, heads: int = 2) -> None:
         super().__init__()
         self.characters = nn.Embedding(records.CHARACTERS, width)
         self.places = nn.Parameter(torch.zeros(records.CONTEXT, width))
         self.layers = nn.ModuleList(
-            nn.TransformerEncoderLayer(width, 2, 2 * width, 0.0, batch_first=True, norm_first=True)
-            for _ in range(2)
+            nn.TransformerEncoderLayer(
+                width, heads, 2 * width, 0.0, batch_first=True, norm_first=True
+            )
+            for _ in range(depth)
         )
         self.head = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, records.CHARACTERS))
         self.mask = nn.Transformer.generate_square_subsequent_mask(records.CONTEXT)
@@ -87,6 +89,42 @@ class Transformer(nn.Module):
             hidden = layer(hidden, self.mask, is_causal=True)
         logits: Tensor = self.head(hidden)
         return logits
+
+
+def normed_convolution(inputs: int, outputs: int, *, size: int = 3, stride: int = 1) -> nn.Module:
+    """A convolution and its BatchNorm."""
+    convolution = nn.Conv2d(inputs, outputs, size, stride, padding=size // 2, bias=False)
+    return nn.Sequential(convolution, nn.BatchNorm2d(outputs))
+
+
+class ResidualBlock(nn.Module):
+    """Two convolutions and a shortcut. A block that adds channels halves the picture's sides."""
+
+    def __init__(self, inputs: int, outputs: int) -> None:
+        super().__init__()
+        stride = 1 if inputs == outputs else 2
+        self.first = normed_convolution(inputs, outputs, stride=stride)
+        self.second = normed_convolution(outputs, outputs)
+        self.shortcut: nn.Module = nn.Identity()
+        if inputs != outputs:
+            self.shortcut = normed_convolution(inputs, outputs, size=1, stride=stride)
+
+    def forward(self, pictures: Tensor) -> Tensor:
+        change = self.second(functional.relu(self.first(pictures)))
+        return functional.relu(self.shortcut(pictures) + change)
+
+
+def narrow_resnet() -> nn.Module:
+    """ResNet-18 (He et al., 2016) with an eighth of its channels, for small grey pictures."""
+    channels = (8, 8, 8, 16, 16, 32, 32, 64, 64)
+    return nn.Sequential(
+        normed_convolution(1, channels[0]),
+        nn.ReLU(),
+        *(ResidualBlock(inputs, outputs) for inputs, outputs in pairwise(channels)),
+        nn.AdaptiveAvgPool2d(1),
+        nn.Flatten(),
+        nn.Linear(channels[-1], 10),
+    )
 
 
 class InBfloat16(nn.Module):
@@ -254,7 +292,20 @@ LATER_TASKS = {
     ),
     "partial-labels": Task(records.partial_labels, OneHeadPerOwner, 0.05, sgd, steps=300),
 }
-TASKS |= LATER_TASKS
+# In the models above, the first layer has most of the weights. In these, many layers share them.
+DEEP_TASKS = {
+    "gpt": Task(
+        records.source_code,
+        partial(Transformer, 64, depth=4, heads=4),
+        0.003,
+        batch=8,
+        clip=1.0,
+        scores_loss=True,
+        steps=960,
+    ),
+    "resnet": Task(fashion, narrow_resnet, 0.03, sgd, batch=16, steps=960),
+}
+TASKS |= LATER_TASKS | DEEP_TASKS
 
 
 def owners_of(task: str) -> int:

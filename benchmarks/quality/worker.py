@@ -1,4 +1,4 @@
-"""Simulates the runs on standard input, with the gossipd in the current folder.
+"""Simulates the runs on standard input.
 
 The arguments are DIR and the file of results.
 """
@@ -16,27 +16,45 @@ from unittest.mock import patch
 
 import torch
 
-from benchmarks.quality.runs import EXCHANGES, FEDAVG, OVERLAP_STEPS, POOLED, UNDAMPED, Run, record
+from benchmarks.quality.runs import DILOCO, FEDAVG, POOLED, STREAMED, UNDAMPED, WAITING, Run, record
 from benchmarks.quality.tasks import TASKS, owners_of
 from learner.job.reading import job_from_table
+from learner.job.settings import Job
 from learner.lab import Script, run_script
 
 OWNER = Path(__file__).with_name("owner.py")
+BITS = 3.0  # for each weight, in a compressed exchange
+FRAGMENTS = 8
+# DiLoCo with the outer optimizer of its paper (Douillard et al., 2023). The outer step is linear,
+# so on a complete graph, the mean of the owners' own steps is the step of DiLoCo's server.
+DILOCO_ALGORITHM = {
+    "name": "gossip-nesterov",
+    "outer_lr": 0.7,
+    "outer_momentum": 0.9,
+    "weighting": "samples",
+}
 
 
-def simulate(run: Run, data: Path) -> float | None:
-    """Return the score of the final model; None if training has diverged."""
-    turn_steps, bits = EXCHANGES[run.exchange]
+def job_of(run: Run) -> Job:
+    """Return the job of a run. FedAvg and DiLoCo always send whole models."""
     table: dict[str, Any] = {
         "model": {"name": "script"},
         "seed": run.seed,
         "partition": {"parts": 1 if run.method == POOLED else owners_of(run.task)},
-        "training": {"rounds": run.steps // turn_steps, "local_steps": turn_steps, "guard": False},
-        "plan": {"bits": bits} if bits else {"auto": True},
+        "training": {"rounds": run.turns, "local_steps": run.turn_steps, "guard": False},
     }
-    if run.exchange == "overlap" and run.method != FEDAVG:
-        table["plan"] = {"overlap": OVERLAP_STEPS}
-    job = job_from_table(table, source=run.method)
+    if run.method == DILOCO:
+        table |= {"algorithm": DILOCO_ALGORITHM, "gossip": {"topology": "complete"}}
+    elif run.method == STREAMED:
+        table["plan"] = {"bits": BITS, "fragments": FRAGMENTS}
+    elif run.method == WAITING or run.exchange == "planned":
+        table["plan"] = {"bits": BITS}
+    return job_from_table(table, source=run.method)
+
+
+def simulate(run: Run, data: Path) -> float | None:
+    """Return the score of the final model; None if training has diverged."""
+    job = job_of(run)
     kind = {POOLED: "local", FEDAVG: "federated"}.get(run.method, "gossip")
     damping = (
         patch("learner.algorithms.scaffold_outer.MIN_DAMPING", 1.0)

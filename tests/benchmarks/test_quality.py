@@ -1,19 +1,21 @@
 """The verdicts of `benchmarks.quality`, and its file of results."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import torch
 
 from benchmarks.quality.__main__ import main
 from benchmarks.quality.report import print_report
-from benchmarks.quality.runs import Run, record
-from benchmarks.quality.tasks import steps_of
+from benchmarks.quality.runs import EQUAL_TIME, EXCHANGES, Run, record
+from benchmarks.quality.tasks import TASKS, Script, constant, steps_of
 from benchmarks.quality.worker import simulate
 
 
-def results_of(task, **scores):
+def results_of(task, exchange="whole", **scores):
     return {
-        Run(task, "constant", "whole", method, seed, 60): score
+        Run(task, "constant", exchange, method, seed, 60): score
         for method, of_seeds in scores.items()
         for seed, score in enumerate(of_seeds, 1)
     }
@@ -58,8 +60,65 @@ def test_the_default_must_keep_its_lead(task, fedavg, default, holds):
     assert print_report({run: scores[run.method] for run in runs}) == holds
 
 
-def test_the_default_must_keep_the_mean_accuracy_of_the_release():
-    assert not print_report(results_of("cnn", fedavg=[80], default=[90], **{"0.7.0": [91]}))
+@pytest.mark.parametrize(("error", "holds"), [(1.04, True), (1.06, False)])
+def test_streaming_may_be_behind_the_waiting_plan_in_four_cases(error, holds):
+    results = results_of("gpt", EQUAL_TIME, waiting=[1.0], streamed=[error])
+    for task in "cnn", "words", "dropout", "resnet":
+        results |= results_of(task, EQUAL_TIME, waiting=[90], streamed=[87])
+    assert print_report(results) == holds
+
+
+@pytest.mark.parametrize(
+    ("task", "waiting", "streamed", "holds"),
+    [
+        ("cnn", [60, 60], [99, 31], True),
+        ("cnn", [60, 60], [99, 29], False),
+        ("gan", [1.0, 1.0], [0.1, None], False),
+        ("gan", [1.0, None], [0.1, None], True),
+    ],
+)
+def test_streaming_must_not_collapse(task, waiting, streamed, holds):
+    assert print_report(results_of(task, EQUAL_TIME, waiting=waiting, streamed=streamed)) == holds
+
+
+@pytest.mark.parametrize(("task", "exchange_steps"), [("cnn", 16), ("heads", 16), ("gpt", 24)])
+def test_all_methods_get_the_same_time(task, exchange_steps):
+    times = set()
+    for method in EXCHANGES[EQUAL_TIME]:
+        run = Run(task, "constant", EQUAL_TIME, method, 1, steps_of(task))
+        waits = 1 if method == "streamed" else run.turns
+        times.add(run.turns * run.turn_steps + waits * exchange_steps)
+    (time,) = times
+    assert 0 <= time - steps_of(task) < 3 * exchange_steps
+
+
+def test_diloco_equals_an_outer_optimizer_at_a_server():
+    run = Run("plain-sgd", "constant", EQUAL_TIME, "diloco", 1, 120)
+    task = replace(TASKS[run.task], schedule=constant)
+    records = task.load(Path(), task.owners, run.seed)
+    server, *owners = (
+        Script(task, records, owner, steps=run.steps, seed=run.seed)
+        for owner in (0, *range(task.owners))
+    )
+    outer = torch.optim.SGD(server.weights, 0.7, momentum=0.9, nesterov=True)
+    for _ in range(run.turns):
+        outer.zero_grad(set_to_none=True)
+        for owner in owners:
+            owner.model.load_state_dict(server.model.state_dict())
+            for _ in range(run.turn_steps):
+                owner.step()
+            # The gradient of this loss is the owner's share of the outer gradient.
+            for joint, own in zip(server.weights, owner.weights, strict=True):
+                distance = (joint - own.detach()).square().sum() / 2
+                (owner.samples / len(records.y) * distance).backward()
+        outer.step()
+    assert simulate(run, Path()) == pytest.approx(server.score(), rel=1e-3)
+
+
+def test_methods_without_their_exchange_are_refused(capsys):
+    with pytest.raises(SystemExit):
+        main(["--data", ".", "--methods", "streamed"])
+    assert "do not go with these --exchanges" in capsys.readouterr().err
 
 
 def test_finished_runs_are_not_repeated(tmp_path, capsys):
