@@ -191,8 +191,7 @@ async def test_slow_lines_cost_little_time_and_no_weight(peers, upload_s, min_sh
     ("upload_s", "sections"),
     [
         (0.05, {}),
-        (UPLOAD_S, {"algorithm": "dpsgd"}),
-        (UPLOAD_S, {"training": {"local_steps": STEPS}}),
+        (UPLOAD_S, {"gossip": {"wire": "fp32"}}),
         (UPLOAD_S, {"plan": {"auto": False}}),
     ],
 )
@@ -206,7 +205,7 @@ async def test_quick_lines_and_named_settings_keep_the_exchange(peers, upload_s,
 
 @pytest.mark.quick
 async def test_the_plan_follows_a_line_that_changes(peers):
-    network = Network(lines_of("abc", 0.05), rounds=60, algorithm="dpsgd", plan={"auto": True})
+    network = Network(lines_of("abc", 0.05), rounds=60, algorithm="dpsgd")
     first = network.owners[0]
     async with peers() as start:
         await begin(start, network.owners)

@@ -168,7 +168,8 @@ class Owner:
 
 
 def owners_of(names, sections=(), **training):
-    table = {"algorithm": "dpsgd", "model": {"name": "script"}, **dict(sections)}
+    table = {"algorithm": "dpsgd", "model": {"name": "script"}, "plan": {"auto": False}}
+    table |= dict(sections)
     table["training"] = {"local_steps": STEPS, "min_peers": 1, **training}
     job = job_from_table(table, source="test")
     return [Owner(name, job) for name in names]

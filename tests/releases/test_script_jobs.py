@@ -57,6 +57,18 @@ def test_a_script_and_its_daemon_may_be_one_release_apart(network, daemon, scrip
     assert "old" not in errors
 
 
+@pytest.mark.parametrize(("leader", "member"), [(TODAY, LAST.commit), (LAST.commit, TODAY)])
+def test_the_leaders_release_decides_on_the_plan_of_a_named_algorithm(network, leader, member):
+    flags = network.write_job(5, min_peers=2)
+    file = network.folder / "job.toml"
+    file.write_text(f'algorithm = "dpsgd"\n{file.read_text()}')
+    ann = network.daemon("ann", leader, *flags)
+    bob = network.daemon("bob", member, "--join", ann.ticket)
+    for script in [network.script(ann, leader), network.script(bob, member)]:
+        assert outcome_of(script)[0]["weight"] == pytest.approx(10)
+    assert [peer.call("job.show")["has_plan"] for peer in (ann, bob)] == [leader == TODAY] * 2
+
+
 @pytest.mark.parametrize(("daemon", "script"), [(TODAY, TOO_OLD), (TOO_OLD, TODAY)])
 def test_an_older_script_or_daemon_is_refused_with_the_next_step(network, daemon, script):
     ann = network.daemon("ann", daemon, *network.write_job(5))
