@@ -30,6 +30,7 @@ from gossipd.script.model.agreement import (
     small_frozen_hashes_of,
 )
 from gossipd.script.model.names import short_list
+from gossipd.script.model.tensors import Tensors
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.model.untrained import untrained_hashes
 from gossipd.script.optimization.momentum import has_nesterov_momentum
@@ -338,6 +339,7 @@ class _Script:
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
         personal = trained.declared.personal().values()
         optional_properties = optional_properties_of(model, self.tokenizer, personal)
+        follows_plans = not self.whole_turns and self.privately is None
         return Hello(
             pid=os.getpid(),
             processes=self.ranks.count,
@@ -360,7 +362,8 @@ class _Script:
             best=self.best,
             follows_clock=not self.whole_turns,
             why_uncorrected=why_uncorrected,
-            follows_plans=not self.whole_turns and self.privately is None,
+            follows_plans=follows_plans,
+            can_stream=follows_plans and isinstance(trained.weights, Tensors),
             has_nesterov_momentum=has_nesterov_momentum(self.optimizers),
             optimizer=self.optimizer_settings,
         )

@@ -241,7 +241,7 @@ class Peer:
             self._was_step_called = True
             if training.late_edits is not None:
                 training.late_edits.forget()
-            turns.after_step()
+            turns.after_step(tells_of_changes=True)
         # Without optimizer steps, no turn ends. So warn if the weights change in another way
         # (`check_idling`), or if GradScaler skips every step.
         if training.optimizers is not None:

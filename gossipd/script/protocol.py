@@ -6,6 +6,7 @@ Tensors are in segments (`gossipd.script.transport.segments`).
 
 A round goes like this: the learner sends `turn`, and the script trains and sends `done`. The
 learner answers with `write`, and the script with `written`. The next `turn` brings the mixed model.
+A streamed turn has these messages for each of its legs (`gossipd.script.turns.fragments`).
 
 Messages from the script:
 - hello: see `gossipd.script.transport.handshake`;
@@ -23,6 +24,7 @@ Messages from the script:
 
 The fields of `done`:
 - `steps`: the number of steps in the turn. It may be 0 if `ends` is true;
+- `fragment`: after a leg, whether the script can write its fragment. It may then have no steps;
 - `loss`, `first_loss`: the mean loss and the first loss, or null;
 - `figures`: the script's metrics;
 - `steps_s`, `step_s`: the seconds of all the turn's steps, and of a typical step;
@@ -64,7 +66,8 @@ The messages turn, proceed, undo, evaluate and finish also describe the segment 
   them before it handles the message;
 - `changed`: the ranges [start, stop] of the flat vector to load;
 - `replace`: if true, the script loads the whole vector instead, and drops its steps since `done`;
-- `joint`: whether these weights are an averaged model.
+- `joint`: whether these weights are an averaged model;
+- `streamed`: if true, `changed` overwrites the script's weights, and they stay its own otherwise.
 
 A script and its daemon may be one release apart. So each new field must be optional.
 """

@@ -23,7 +23,7 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any, Protocol, TypeVar
@@ -101,6 +101,13 @@ def digest_of(state: SharedState) -> str:
     return digest.hexdigest()
 
 
+def joined_digest(digests: Sequence[str]) -> str:
+    """Combine the digests of a state's fragments. The result tells their number."""
+    if len(digests) == 1:
+        return digests[0]
+    return f"{len(digests)}/{xxhash.xxh3_64_hexdigest(' '.join(digests).encode())}"
+
+
 def _beta_of(state: SharedState) -> float:
     return 0.0 if state.beta is None else float(state.beta)
 
@@ -114,9 +121,14 @@ class JointRound(RoundWithState):
         return Blocks(self.tensor_sizes, self.cuts)
 
     @cached_property
+    def part_count(self) -> int:
+        """The number of parts (`learner.slices`). A fragment is given that of its model."""
+        return count_parts(self.weight_count)
+
+    @cached_property
     def cuts(self) -> list[int]:
         """Where the weights change from one part of the model to the next (`learner.slices`)."""
-        return even_cuts(self.weight_count, count_parts(self.weight_count))
+        return even_cuts(self.weight_count, self.part_count)
 
     def own_weights(self) -> Callable[[Block], Floats]:
         """Return a function that reads a block of this peer's weights."""

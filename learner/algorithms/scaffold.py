@@ -167,7 +167,7 @@ class ScaffoldRound(RoundWithState):
         """
         algorithm = self.algorithm
         self._begin(first_round=round - span + 1)
-        self._corrector.correct_by(self._correction())
+        self.correct_steps()
         is_damped = bool((step_factor_of(algorithm) < 1).any())
         is_due = is_damped and self.own.is_shortened is None
         with self._corrector.editing_result(self._shorten if is_due else None):
@@ -226,6 +226,10 @@ class ScaffoldRound(RoundWithState):
             start -= own.ahead_change
         self.shared = replace(self.shared, start=start)
 
+    def correct_steps(self) -> None:
+        """Give the trainer the correction and the lookahead for its next steps."""
+        self._corrector.correct_by(self._correction())
+
     def _correction(self) -> Correction | None:
         """Fill the trainer's buffers with what the steps add to their gradients and weights."""
         capped = self.own.capped
@@ -279,7 +283,7 @@ class ScaffoldRound(RoundWithState):
         move.
         """
         sent = self._copy_weights()
-        self._corrector.correct_by(self._correction())
+        self.correct_steps()
         self.algorithm.trainer.run(steps)
         self.own = replace(self.own, ahead_change=self._copy_weights().sub_(sent))
 

@@ -68,6 +68,14 @@ class SharedState(_InMemory):
     # All of that tracker, bfloat16 [1, w]. Only the sliced exchange keeps it, for `tracker_code`.
     last_tracker: Tensor | None = None
 
+    def part(self, weights: slice) -> SharedState:
+        """View the state of some weights, without the sample."""
+        start, momentum, last_tracker = (
+            None if tensor is None else tensor[:, weights]
+            for tensor in (self.start, self.momentum, self.last_tracker)
+        )
+        return SharedState(start, momentum, self.beta, last_tracker=last_tracker)
+
 
 @dataclass(frozen=True, slots=True)
 class OwnState(_InMemory):

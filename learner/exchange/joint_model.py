@@ -16,11 +16,13 @@ import torch
 from torch import Tensor
 
 from learner.algorithms.base import Algorithm, is_built_in
-from learner.algorithms.joint import JointMean, digest_of, joint_round_of
+from learner.algorithms.joint import JointMean, digest_of, joined_digest, joint_round_of
 from learner.algorithms.scaffold_state import SharedState
 from learner.exchange.planned_messages import MessageFields
+from learner.job.streaming import WHOLE, Fragment
 from learner.kernels.blocks import Floats
 from learner.model.fragments import take_to_cpu
+from learner.slices.history import fragments_in
 
 
 class JointModel:
@@ -37,8 +39,8 @@ class JointModel:
         self.arithmetic = joint_round_of(algorithm)
         self._algorithm = algorithm
         self._weight_count = self.arithmetic.weight_count  # w, the exchanged weights
-        # The cached digest, and the joint weights for which it was computed.
-        self._digest = ""
+        # The cached digest of each fragment or '', and the joint weights that they belong to.
+        self._digests = {WHOLE: ""}
         self._weights_of_digest: Tensor | None = None
         self.on_model_replaced()
 
@@ -51,6 +53,7 @@ class JointModel:
         or has restored it from a checkpoint.
         """
         self._is_model_new = True
+        self._digests = {WHOLE: ""}
         self._may_be_shared = False
 
     def before_steps(self, *, is_planned: bool) -> None:
@@ -75,6 +78,7 @@ class JointModel:
             self.arithmetic.shared = replace(self.arithmetic.shared, start=None, last_tracker=None)
             self.drop_remainder()
         self._may_be_shared = False
+        self._digests = {WHOLE: ""}
         self._weights_of_digest = None
 
     def found(self) -> None:
@@ -95,8 +99,14 @@ class JointModel:
             self.arithmetic.shared = replace(self.arithmetic.shared, last_tracker=None)
             self.drop_remainder()
             self.arithmetic.apply_joint(mean, round)
-        self._weights_of_digest = None
+        self._digests = {WHOLE: ""}
         self._may_be_shared = is_joint
+
+    def on_fragment(self, fragment: Fragment) -> None:
+        """Note that an entry has changed one fragment of the joint state."""
+        if fragment not in self._digests:
+            self._digests = {Fragment(n, fragment.count): "" for n in range(fragment.count)}
+        self._digests[fragment] = ""
 
     @property
     def digest(self) -> str:
@@ -109,13 +119,17 @@ class JointModel:
         # The cache is valid while the memory has the same tensor. `take_in` changes that tensor in
         # place, and so clears the cache itself.
         if shared.start is not self._weights_of_digest:
-            self._digest = digest_of(shared)
+            self._digests = dict.fromkeys(self._digests, "")
             self._weights_of_digest = shared.start
-        return self._digest
+        for fragment, digest in self._digests.items():
+            if not digest:
+                self._digests[fragment] = digest_of(shared.part(fragment.part(self._weight_count)))
+        return joined_digest(list(self._digests.values()))
 
-    def take_state(self, state: SharedState) -> None:
+    def take_state(self, state: SharedState, *, digest: str) -> None:
         """Change to another joint state, and drop the remainder. This peer's weights stay."""
         self.arithmetic.use_state(state)
+        self._digests = dict.fromkeys(fragments_in(digest), "")
         self._may_be_shared = True
 
     @property

@@ -139,7 +139,7 @@ def _plan(
     states = credible(states)  # without the measurements that the others contradict
     members = sorted(states)
     all_states = states.values()
-    bits, turn = plan_turn(
+    plan, turn = plan_turn(
         job,
         workload,
         [replace(states[member].times, rate=rate_of(member, all_states)) for member in members],
@@ -147,7 +147,7 @@ def _plan(
         overlap=max(state.overlap for state in all_states),
         rounds_left=rounds_left,
     )
-    return bits[members.index(me)] if bits else 0.0, turn
+    return plan.bits[members.index(me)] if plan.bits else 0.0, turn
 
 
 def _slowest(states: Mapping[str, MemberState]) -> str:

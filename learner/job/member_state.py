@@ -53,6 +53,7 @@ class MemberState:
     wants_whole: bool = False  # as in `learner.slices.history.Report`
     lacks_link: bool = False
     witness: Witness = Witness()
+    latency_s: float | None = None  # as in `learner.slices.history.Report`
 
     def copy_of(self, member: str) -> str:
         """Name the kept copy of a member's weights. The reference stands in for a missing one."""

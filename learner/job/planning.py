@@ -1,7 +1,7 @@
 """Computes the plan for slow lines from measured times, as a pure function.
 
-The plan has the bits that each owner sends for a weight, and the span of a turn. It never chooses
-overlap, which gains little, and keeps a script from holding exactly the joint model.
+The plan has the bits that each owner sends for a weight, the span of a turn, and the number of
+fragments. It never chooses overlap for the whole model, which gains little.
 
 The aim is the joint model's quality after a given time. As the lines get slower, the plan uses:
 - nothing, if whole messages are quick enough;
@@ -10,6 +10,9 @@ The aim is the joint model's quality after a given time. As the lines get slower
 - still longer turns in a short run, until a turn takes as long as an exchange;
 - fewer bits, if an exchange would take longer than the longest possible turn;
 - waiting for the transfer, once fewer bits would be too few for the turn's steps.
+
+Owners that would compress, and can stream (`learner.job.streaming`), do that. A turn then only has
+to be as long as an exchange, with some slack.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean
 
-from learner.job.sections.plan import MAX_BITS, MAX_FIXED_ROUNDS
+from learner.job.sections.plan import MAX_BITS, MAX_FIXED_ROUNDS, MAX_FRAGMENTS
 
 # Messages stay whole if training steps still take GOOD_SHARE of the time, or if the exchange is
 # shorter than NEGLIGIBLE_S. So a small model on one machine gives the same result in every run.
@@ -40,6 +43,12 @@ TURN_EXCHANGES = 2.0  # from 1 to 3, the models are about equally good
 # bits, or than waiting for most of the time.
 GOOD_EXCHANGES = 25
 MIN_EXCHANGES = 10
+# A streamed turn is this many times as long as its exchanges are expected to take. A leg that is
+# too short makes the scripts wait, and a quick exchange cannot make up for that.
+SLACK = 1.3
+FEWER_FRAGMENTS = MAX_FRAGMENTS // 2  # for long round trips, short turns and small models
+# In a model with fewer weights, the headers of MAX_FRAGMENTS would add over an eighth to the bytes.
+SMALL_WEIGHTS = 400_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +63,8 @@ class Workload:
     # False if a round ends by the clock or with the data, and so may exceed `round_steps` by far.
     counts_steps: bool = True
     can_compress: bool = True
+    # If all owners can stream: the seconds that each exchange takes, however few bytes it has.
+    latency_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +91,7 @@ class Plan:
     bits: tuple[float, ...] = ()  # the bits for each weight, by owner; () for no compression
     rounds: int = 1  # the rounds between two exchanges
     overlap: int = 0  # in steps; only a plan that the job fixes can have any
+    fragments: int = 1  # more if the model is streamed
 
 
 def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
@@ -112,11 +124,48 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     saves_time = work_s + transfer_s < whole_s
     if not (workload.can_compress and saves_time):
         return Plan((), rounds)
-    # Each owner sends the bits that fit into `transfer_s`, but more than ENOUGH_BITS only within
-    # `free_s`. Otherwise a fast owner would send more while it waits for a slow one, and the slow
-    # line would have to receive all that.
+    streamed = _streamed(workload, speeds, round_s=round_s, work_s=work_s)
+    return streamed or Plan(_fitting_bits(speeds, transfer_s, free_s), rounds)
+
+
+def _streamed(
+    workload: Workload, speeds: Sequence[float], *, round_s: float, work_s: float
+) -> Plan | None:
+    """Return the plan that streams; None if the owners cannot, or the run is too short."""
+    if workload.latency_s is None or not workload.can_span:
+        return None
+    enough_s = ENOUGH_BITS / min(speeds)
+    exchange_s = work_s + enough_s
+    # Each fragment pays the latency. Together, that should take at most half of an exchange.
+    has_long_latency = MAX_FRAGMENTS * workload.latency_s > exchange_s / 2
+    is_small = workload.weights < SMALL_WEIGHTS
+    fragments = FEWER_FRAGMENTS if has_long_latency or is_small else MAX_FRAGMENTS
+    work_s += fragments * workload.latency_s
+
+    needed = math.ceil(SLACK * (work_s + enough_s) / round_s)
+    with_all_legs = math.ceil(FEWER_FRAGMENTS / workload.round_steps)
+    rounds = min(max(needed, with_all_legs), longest_span(workload.rounds))
+    steps = rounds * workload.round_steps
+    if steps < FEWER_FRAGMENTS:
+        return None
+    if steps < fragments:  # each leg needs a step
+        fragments = FEWER_FRAGMENTS
+
+    # Only in a short run does less than `enough_s` fit into a turn. Fewer bits cannot save much if
+    # the work takes most of that time.
+    turn_s = rounds * round_s
+    fitting_s = max(turn_s / SLACK - work_s, work_s)
+    free_s = turn_s / 2 - work_s
+    transfer_s = _with_minimum_bits(max(free_s, min(enough_s, fitting_s)), speeds, steps)
+    return Plan(_fitting_bits(speeds, transfer_s, free_s), rounds, fragments=fragments)
+
+
+def _fitting_bits(speeds: Sequence[float], transfer_s: float, free_s: float) -> tuple[float, ...]:
+    """Each owner sends the bits that fit into `transfer_s`, but more than ENOUGH_BITS only within
+    `free_s`. Otherwise a fast owner would send more while it waits for a slow one, and the slow
+    line would have to receive all that."""
     fitting = (min(speed * transfer_s, max(ENOUGH_BITS, speed * free_s)) for speed in speeds)
-    return Plan(tuple(round(min(MAX_BITS, bits), 2) for bits in fitting), rounds)
+    return tuple(round(min(MAX_BITS, bits), 2) for bits in fitting)
 
 
 def longest_span(rounds: int) -> int:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from learner.job.algorithms import SCAFFOLD
 from learner.job.planning import Owner, Plan, Workload, longest_span, plan_exchange
-from learner.job.sections.plan import PlanSettings
+from learner.job.sections.plan import MIN_FRAGMENTS, PlanSettings
 from learner.job.settings import Gossip, Job
 from learner.schema import Problem
 
@@ -115,6 +115,12 @@ def can_overlap(job: Job) -> bool:
     return job.trains_script and not job.training.round_s and not job.training.delay
 
 
+def may_stream(job: Job) -> bool:
+    """Whether a job's plan may stream the model (`learner.job.streaming`)."""
+    is_allowed = job.plan.fragments > 1 or not job.plan.is_fixed
+    return is_allowed and may_have_plan(job) and can_overlap(job)
+
+
 def overlap_share(job: Job) -> float:
     """Return the fraction of a turn's steps that the job takes during an exchange."""
     turn_steps = job.plan.rounds * job.training.local_steps
@@ -143,8 +149,8 @@ def plan_turn(
     follows_plan: bool,
     overlap: int,
     rounds_left: int,
-) -> tuple[tuple[float, ...], Turn]:
-    """Return each owner's bits per weight, or () for whole models; and the next turn.
+) -> tuple[Plan, Turn]:
+    """Return the plan, and the next turn.
 
     `follows_plan` says whether all their turns can have a span and an overlap. `overlap` is the
     most steps that one of them takes during this exchange.
@@ -156,13 +162,14 @@ def plan_turn(
         has_bits = job.plan.bits and workload.can_compress
         plan = Plan((job.plan.bits,) * len(owners) if has_bits else ())
         if may_overlap and workload.can_span:
-            plan = replace(plan, rounds=job.plan.rounds, overlap=job.plan.overlap)
+            fragments = 1 if workload.latency_s is None else job.plan.fragments
+            plan = Plan(plan.bits, job.plan.rounds, job.plan.overlap, fragments)
         elif may_overlap:
             plan = replace(plan, overlap=min(job.plan.overlap, workload.round_steps - 1))
     else:
         plan = plan_exchange(replace(workload, can_span=workload.can_span and may_overlap), owners)
     overlap = min(job.plan.overlap, overlap)
-    return plan.bits, next_turn(job, plan, overlap=overlap, rounds_left=rounds_left)
+    return plan, next_turn(job, plan, overlap=overlap, rounds_left=rounds_left)
 
 
 def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:
@@ -209,4 +216,24 @@ def check_plan(job: Job, source: str) -> list[Problem]:
     if plan.overlap >= steps > 0:
         message = "must be less than the steps between two exchanges"
         return [Problem(source, "plan.overlap", message, f"at most {steps - 1}")]
+    if plan.fragments > 1 and (problem := _why_not_streamed(job)):
+        return [Problem(source, "plan.fragments", *problem)]
     return []
+
+
+def _why_not_streamed(job: Job) -> tuple[str, str] | None:
+    """Return what is wrong with `plan.fragments`, and a remedy."""
+    plan = job.plan
+    if plan.fragments < MIN_FRAGMENTS:
+        return "would drop half of all steps", f"write 1, or at least {MIN_FRAGMENTS}"
+    if not can_overlap(job):
+        return "is for scripts without training.round_s or training.delay", "leave it out"
+    if not has_joint_model(job, owners=2):
+        return "needs the default topology, or complete", "leave one of them out"
+    if not plan.bits:
+        return "needs compression", "write plan.bits = 3"
+    if plan.overlap:
+        return "does not go with plan.overlap", "leave that out: streaming has an overlap already"
+    if plan.fragments > plan.rounds * job.training.local_steps > 0:
+        return "needs a step for each fragment", "raise plan.rounds or training.local_steps"
+    return None

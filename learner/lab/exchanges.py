@@ -3,7 +3,7 @@
 The peers decide with the daemons' functions (`learner.job.group_plan`, `learner.job.lags`) and with
 their machine (`histories`). This module only carries their states and bytes.
 
-All steps of a turn are taken in its last round.
+All steps of a turn are taken in its last round, and so are the exchanges of a streamed turn.
 """
 
 from __future__ import annotations
@@ -75,7 +75,15 @@ class _Peer:
             self.exchange.neighbours.names,
             self.decision.wants_copies,
             partners=frozenset(peer.name for peer in partners),
+            latency_s=self.latency_s,
         )
+
+    @property
+    def latency_s(self) -> float | None:
+        """As in `Report`."""
+        trainer = self.algorithm.trainer
+        can_stream = isinstance(trainer, ScriptTrainer) and trainer.can_stream
+        return 0.0 if can_stream and self.member.terms.can_stream else None
 
     @property
     def follows_plans(self) -> bool:
@@ -89,7 +97,9 @@ class _Peer:
 
     def contribute(self, now: float, head: Head | None = None) -> None:
         """Begin a sliced exchange, with the first `head` of a new history if that is given."""
-        report = Report(damping=self.damping, follows_plan=self.follows_plans)
+        report = Report(
+            damping=self.damping, follows_plan=self.follows_plans, latency_s=self.latency_s
+        )
         head = head and self.member.founded(head)
         state = self.exchange.joint.digest
         round = self.exchange_round
@@ -140,6 +150,12 @@ class RealExchanges(Lockstep):
             peer.begin_turn(self.round + 1)
         self._take_losses()  # some algorithms take steps after the mixing
 
+    def finish(self) -> bool:
+        """Also end a history that streams, because the scripts have ended early."""
+        for peer in self._peers:
+            peer.exchange.end_streaming()
+        return super().finish()
+
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
         """Also reset the state of a peer that joins or returns, as a new daemon would."""
         super()._bootstrap(peer, newcomers)
@@ -161,14 +177,18 @@ class RealExchanges(Lockstep):
         """Take all steps of the peer's turn, and prepare its message."""
         round = peer.exchange_round
         self._sites.tell(peer.algorithm.trainer)
-        command = RunLocal(round, rests=self._job.rests(round), turn=peer.turn)
+        exchange = peer.member.machine.exchange
+        leg = None if exchange is None else commands.leg_of(exchange.head, self._job)
+        command = RunLocal(round, rests=self._job.rests(round), turn=peer.turn, leg=leg)
         message = take_steps(command, peer.algorithm, peer.exchange)
         progress = peer.algorithm.take_progress()
         peer.message = peer.exchange.hand_over(message, command, progress.steps)
         self.message_bytes = peer.exchange.message_bytes
-        peer.damping = float(damping_of(peer.algorithm))
+        peer.damping = float(damping_of(peer.exchange.sliced.algorithm))
         peer.has_turn = True
-        peer.has_steps = progress.steps > 0
+        trainer = peer.algorithm.trainer
+        has_fragment = isinstance(trainer, ScriptTrainer) and trainer.has_fragment
+        peer.has_steps = progress.steps > 0 if leg is None else has_fragment
         if progress.steps:
             peer.lags.on_steps(round)
         if progress.losses is not None:

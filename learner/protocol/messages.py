@@ -23,6 +23,7 @@ import msgspec
 from gossipd.messages import Message as OwnerMessage
 from learner.job.forms import Form
 from learner.job.plans import Turn
+from learner.job.streaming import Fragment, Leg
 from learner.protocol.candidates import (
     CandidateScored,
     ChooseCandidate,
@@ -69,6 +70,7 @@ from learner.protocol.rounds import (
 )
 from learner.protocol.scripts import AwaitScript, ScriptAttached, ScriptTold, TellScript
 from learner.protocol.slices import (
+    EncodeSlices,
     EntryLayout,
     GiveJointState,
     ReduceSlice,
@@ -236,7 +238,8 @@ _NESTED: dict[type[Any], dict[str, Any]] = {
     LocalDone: {"outlier": OwnerMessage},
     NoiseScheduled: {"reason": OwnerMessage},
     RecordsCompared: {"differences": tuple[Difference | None, ...]},
-    RunLocal: {"turn": Turn},
+    RunLocal: {"turn": Turn, "leg": Leg | None},
+    **{kind: {"fragment": Fragment} for kind in (EncodeSlices, ReduceSlice)},
     **{kind: {"form": Form} for kind in (Encode, Encoded)},
     Mix: {"own": Contribution, "others": tuple[Contribution, ...], "entry": EntryLayout | None},
 }

@@ -19,6 +19,7 @@ from gossipd.messages import Message as OwnerMessage
 from learner.job.damping import UNKNOWN
 from learner.job.forms import Form, MixingRow, Whole
 from learner.job.plans import UNPLANNED, Turn
+from learner.job.streaming import Leg
 from learner.protocol.shared_memory import Payload
 from learner.protocol.slices import EntryLayout
 
@@ -39,6 +40,7 @@ class RunLocal:
     # The span and overlap of the turn that ends with `round`. With a plan, LocalDone has no
     # payload, and Encode follows.
     turn: Turn = UNPLANNED
+    leg: Leg | None = None  # the only steps to take now, if the turn is streamed
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +71,8 @@ class LocalDone:
     copy_names: dict[str, str] = field(default_factory=dict)
     damping: float = UNKNOWN  # for the daemon to announce (`learner.job.damping`)
     step_factor: float = 1.0  # the factor by which `scaffold` has shortened this round's change
+    can_stream: bool = False  # whether the script can take a turn in legs
+    has_fragment: bool = False  # whether a leg has ended with a change to send, even without steps
 
 
 @dataclass(frozen=True, slots=True)

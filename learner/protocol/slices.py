@@ -1,12 +1,15 @@
 """The commands of a sliced exchange (`learner.slices`), and their replies.
 
 After RunLocal come EncodeSlices, ReduceSlice at a reducer, and Mix with an `EntryLayout`. A Mix
-without a RunLocal before it replays an entry. `parts` has the slice of each part of the model.
+without a RunLocal before it replays an entry. `parts` has the slice of each part of the
+`fragment`.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+
+from learner.job.streaming import WHOLE, Fragment
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +49,7 @@ class EncodeSlices:
     parts: tuple[int, ...]
     bits: float  # about so many for each weight
     is_last: bool  # whether no steps follow, so that the tracker is left out
+    fragment: Fragment = WHOLE
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +71,7 @@ class ReduceSlice:
     weights: tuple[int, ...]  # in the mean, each above 0
     # The weight of the members whose changes are missing. They will send them later.
     absent_weight: int = 0
+    fragment: Fragment = WHOLE
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +92,7 @@ class EntryLayout:
     counted: tuple[int, ...]  # the slices in whose mean this peer's change is
     judged_sizes: tuple[int, ...] = ()
     judged_share: float = 0.0
+    fragment: Fragment = WHOLE
 
 
 SliceCommand = FoundHistory | GiveJointState | TakeJointState | EncodeSlices | ReduceSlice

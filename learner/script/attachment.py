@@ -58,6 +58,8 @@ class AttachedScript:
         self.changed_ranges: Ranges = ()
         """The ranges of the shared model that have changed since the last `send_with_model`."""
         self.is_joint = False  # whether the shared model is a joint model; the script is told
+        self.is_streamed = False
+        """Whether the script has weights of its own, which `changed_ranges` overwrite in part."""
         self._job = job
         self._model = model
         self._part = part
@@ -212,6 +214,7 @@ class AttachedScript:
             replace=self._replaces_model,
             changed=changed,
             joint=self.is_joint,
+            streamed=self.is_streamed,
             **fields,
         )
         self._replaces_model = False

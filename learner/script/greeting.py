@@ -14,7 +14,7 @@ from gossipd.script.transport.handshake import Hello, TooOld, Welcome
 from gossipd.script.transport.segments import segment_names
 from learner.errors import LearnerError
 from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
-from learner.job.plans import may_have_plan
+from learner.job.plans import may_have_plan, may_stream
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from learner.script.by_clock import FLOWER_IGNORES_CLOCK
@@ -140,7 +140,9 @@ def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> W
         exchanges_buffers=job.model.buffers == "average",
         needs_initial_weights=needs_weights,
         has_guard=job.training.guard,
-        segment_names=segment_names(has_delay=has_delay, corrects=corrects),
+        segment_names=segment_names(
+            has_delay=has_delay, corrects=corrects, streams=hello.can_stream and may_stream(job)
+        ),
         corrects_gradients=corrects,
         has_secure_aggregation=job.privacy.secure_aggregation,
         accepts_folder=True,

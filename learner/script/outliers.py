@@ -183,7 +183,7 @@ class TurnGuard:
         # Expect the largest recent change, or more if this turn has more effort than any recent
         # one. If the learning rate is unknown, the steps stand in for the effort.
         largest = TurnSizes(*map(max, zip(*self._recent, strict=True)))
-        more_steps = max(1.0, turn.steps / largest.steps)
+        more_steps = max(1.0, turn.steps / max(1, largest.steps))
         more_effort = max(1.0, turn.effort / largest.effort) if largest.effort else more_steps
         # The lower bound keeps a converged model's tiny changes from making any turn look large.
         return turn.change / max(largest.change * more_effort, MIN_CHANGE * norm)

@@ -24,7 +24,7 @@ from gossipd.script.model import frozen
 from gossipd.script.transport.handshake import Hello, Properties, to_properties
 from learner.errors import LearnerError
 from learner.job.algorithms import SCAFFOLD
-from learner.job.plans import may_have_plan
+from learner.job.plans import may_have_plan, may_stream
 from learner.job.settings import Job
 from learner.model.vector import Layout
 from learner.protocol.tensors import (
@@ -217,7 +217,9 @@ class RunModel:
         corrects = self._job.algorithm.name == SCAFFOLD
         # Whether the script may overlap steps with an exchange.
         has_delay = self._job.training.delay > 0 or may_have_plan(self._job)
-        return SharedModel(layout, has_delay=has_delay, corrects=corrects)
+        return SharedModel(
+            layout, has_delay=has_delay, corrects=corrects, streams=may_stream(self._job)
+        )
 
 
 def _all_properties(hello: Hello) -> Properties:

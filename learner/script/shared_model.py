@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,12 @@ from torch import Tensor, nn
 
 from gossipd.script.model.names import compared_name
 from gossipd.script.transport.handshake import Hello
-from gossipd.script.transport.segments import BYTES_PER_VALUE, Segments, segment_names
+from gossipd.script.transport.segments import (
+    BYTES_PER_VALUE,
+    FragmentAreas,
+    Segments,
+    segment_names,
+)
 from gossipd.system.shared_memory import new_segment
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_metadata import checkpoint_files
@@ -32,18 +38,30 @@ PARAMETERS_KEY = "script.parameters"  # how many of these tensors are parameters
 EXTRAS_KEY = "script.rest"  # `layout.rest` as JSON, uint8; see `NamedTensors`
 
 
+@dataclass(frozen=True, slots=True)
+class SharedFragment:
+    """The `FragmentAreas` as tensors [1, …] for one fragment."""
+
+    values: Tensor
+    gradient: Tensor
+    correction: Tensor
+
+
 class SharedModel:
     """The segments that the learner shares with a script, and tensors that are views of them."""
 
-    def __init__(self, layout: Layout, *, has_delay: bool, corrects: bool = False) -> None:
+    def __init__(
+        self, layout: Layout, *, has_delay: bool, corrects: bool = False, streams: bool = False
+    ) -> None:
         """Create the segments (`gossipd.script.transport.segments`).
 
-        `has_delay` is true if the script may have an overlap, and `corrects` is true if the job
-        corrects gradients. Raises LearnerError (model) if there is too little memory.
+        `has_delay` is true if the script may have an overlap, `corrects` if the job corrects
+        gradients, and `streams` if it may stream the model. Raises LearnerError (model) if there is
+        too little memory.
         """
         size_bytes = BYTES_PER_VALUE * layout.dimension
         try:
-            names = segment_names(has_delay=has_delay, corrects=corrects)
+            names = segment_names(has_delay=has_delay, corrects=corrects, streams=streams)
             self.descriptors = {name: new_segment(size_bytes) for name in names}
             # `map` closes its descriptors, and the originals must stay open for scripts.
             copies = {name: os.dup(descriptor) for name, descriptor in self.descriptors.items()}
@@ -52,6 +70,7 @@ class SharedModel:
             raise LearnerError("model", f"no shared memory for {layout.text}: {error}") from error
         self.layout = layout
         self.x = _row(segments.model, torch.float32, layout.dimension)
+        self._segments = segments
         self.gradient: Tensor | None = None
         """The mean gradient of the script's steps in a round, float32 [1, trained]."""
         self.correction: Correction | None = None
@@ -63,6 +82,22 @@ class SharedModel:
                 _row(segments.correction, torch.bfloat16, layout.trained),
                 _row(lookahead, torch.bfloat16, layout.trained),
             )
+
+    @property
+    def sent(self) -> Tensor:
+        """The segment `sent`, float32 [1, d]."""
+        assert self._segments.sent is not None, "the job has no overlap"
+        return _row(self._segments.sent, torch.float32, self.layout.dimension)
+
+    def fragment(self, weights: int, values: int) -> SharedFragment:
+        """View the memory for a fragment with so many weights, and so many values in all."""
+        assert self._segments.fragment is not None, "the job does not stream"
+        areas = FragmentAreas.of(self._segments.fragment, trained=self.layout.trained)
+        return SharedFragment(
+            _row(areas.values, torch.float32, values),
+            _row(areas.gradient, torch.float32, weights),
+            _row(areas.correction, torch.bfloat16, weights),
+        )
 
     def close(self) -> None:
         """Close the descriptors, so that no further script can get the memory."""

@@ -9,13 +9,17 @@ The messages of one turn:
     or undo  ------------------> loads `x` again, and answers `undone` (the guard's decision)
     proceed  ------------------> only if `x` was edited before an overlap: loads it, says `loaded`
 
+If a turn is streamed (`learner.job.streaming`), each leg has these messages. `x` is then the joint
+model, and the script writes only one fragment, elsewhere (`learner.script.fragments`).
+
 Rules kept here:
 - the model `x` does not change while the script works. So snapshots, exports and checkpoints during
   a turn give the model of the last completed round, and the script trains on meanwhile;
 - a turn that fails before `write` changes nothing. If the script ends while it writes, only some
   tensors of `x` have this turn's values;
 - a turn that is in a checkpoint is not repeated (`learner.script.unmixed_turn`);
-- a script that has ended before the job leaves its last model, which further rounds mix;
+- a script that has ended before the job leaves its last model, which further rounds mix. If
+  that is streamed, the script counts as ended only when all fragments have left;
 - a private script's turn is refused if it has more steps than the daemon has counted for it.
 """
 
@@ -40,12 +44,14 @@ from learner.data.dataset import Dataset
 from learner.errors import LearnerError
 from learner.job.plans import UNPLANNED
 from learner.job.settings import Job
+from learner.job.streaming import Leg
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.protocol.scripts import ScriptTold
 from learner.script.answers import evaluation_of, finite_metrics
 from learner.script.attachment import NOT_FINITE, AttachedScript
 from learner.script.by_clock import Scaling, TurnClock
+from learner.script.fragments import ranges_of
 from learner.script.greeting import script_mu
 from learner.script.outliers import TurnGuard
 from learner.script.personal import EarlierRuns
@@ -112,6 +118,11 @@ class ScriptTrainer:
         self._job = job
         self._round = 0  # the first round of the turn
         self.turn = UNPLANNED  # the turn's span and overlap, which the caller sets before `begin`
+        self.leg: Leg | None = None  # the same for a streamed turn's next steps
+        self.is_streamed = False  # whether `x` is the joint model, beside the script's own weights
+        self.has_fragment = False  # whether the last leg has ended with a fragment to send
+        self._unsent_fragments = 0  # of the last weights of a script that has ended
+        self._corrected_weights: slice | None = None  # those of the last result
         self._norm = 0.0  # the norm of the parameters before the turn, for the guard
         # The norm of the parameters as `check` has computed it, which saves computing it again for
         # the next turn. None if `x` may have changed since.
@@ -132,7 +143,7 @@ class ScriptTrainer:
         # Whether the shared memory has scaffold's correction for the next turn.
         self._has_correction = False
         # Whether the shared memory has the mean gradient of the last turn, which scaffold needs.
-        self._has_gradient = False
+        self.has_gradient = False
         self._script = AttachedScript(
             job, self.model, part=part, path=path, run=run, earlier=earlier
         )
@@ -234,7 +245,8 @@ class ScriptTrainer:
 
     @property
     def steps_done(self) -> int:
-        return self._finished_steps + (self._server.steps if self._is_working else 0)
+        earlier = 0 if self.leg is None else self.leg.first_step
+        return earlier + self._finished_steps + (self._server.steps if self._is_working else 0)
 
     @property
     def drawn(self) -> int:
@@ -271,6 +283,11 @@ class ScriptTrainer:
         return self._script.hello.follows_plans
 
     @property
+    def can_stream(self) -> bool:
+        """Whether the script can take a turn in legs."""
+        return self._script.hello.can_stream
+
+    @property
     def resumed_span(self) -> int:
         """The span of the unmixed turn in a restored checkpoint; 1 without such a turn."""
         return 1 if self._unmixed is None else self._unmixed.span
@@ -284,6 +301,7 @@ class ScriptTrainer:
         self._requested_steps = 0
         self._finished_steps = 0
         self.is_held_back = False
+        self.has_fragment = False
         if self.clock is not None:
             self.clock.begin_round()
 
@@ -302,8 +320,18 @@ class ScriptTrainer:
             raise LearnerError("script", NO_SCRIPT)
         if self._script.has_ended:
             self._wait_one_turn()  # a new script may attach meanwhile
+        if self._unsent_fragments and self._script.has_ended:
+            self._unsent_fragments -= 1
+            self.has_fragment = True
+            self.has_gradient = False
         if self._rests or self._script.has_ended:
             return
+        self._unsent_fragments = 0
+        if self.leg is not None and not self.can_stream:
+            if not self.has_script():
+                raise LearnerError("script", NO_SCRIPT)
+            self._script.reload_model()
+            return  # the next turn is not streamed, because this peer reports that it cannot be
         # The privacy noise was chosen for one sampling rate, and is not valid for another rate.
         if self._job.privacy.active and self.rate != self._scheduled_rate:
             raise LearnerError("script", "another script is attached, with other batches")
@@ -328,10 +356,11 @@ class ScriptTrainer:
             self._check_turn(done, steps)
             if self.guard is not None:
                 self.guard.note_finding(done)
-            if done["steps"] and not self._accept_turn(done):
+            has_weights = done["steps"] if self.leg is None else done["fragment"]
+            if has_weights and not self._accept_turn(done):
                 self.is_held_back = True
                 done |= {"steps": 0, "loss": None, "figures": {}}
-            elif not done["steps"] and not done["ends"]:
+            elif not has_weights and not done["ends"]:
                 # The script goes on but reports no step, so its own guard has discarded them all.
                 self.is_held_back = True
         finally:
@@ -340,7 +369,8 @@ class ScriptTrainer:
         self._note_progress(done)
         # Remember the turn for checkpoints. With secure aggregation, they have the model from
         # before the turn instead, so a restart must repeat it.
-        if done["steps"] and not self._script.has_ended and not self.model.is_all_or_nothing:
+        is_in_checkpoints = self.leg is None and not self.model.is_all_or_nothing
+        if done["steps"] and not self._script.has_ended and is_in_checkpoints:
             self._unmixed = UnmixedTurn(
                 self._round, self._progress, self._drawn, span=self.turn.span
             )
@@ -367,7 +397,8 @@ class ScriptTrainer:
         # The script has a guard of its own, which may discard steps within the turn. A private job
         # does not use it.
         script_guards_steps = self.guard is not None and not self._job.privacy.active
-        if self.guard is not None:
+        is_turn_new = self.leg is None or not self.leg.first_step or not self._norm
+        if self.guard is not None and is_turn_new:
             self._norm = self._checked_norm or self._parameter_norm()
         self._checked_norm = None
         self._script.send_with_model(
@@ -375,7 +406,7 @@ class ScriptTrainer:
             round=first_round,
             rounds=training.rounds,
             steps=steps,
-            delay=overlap,
+            delay=overlap if self.leg is None else self.leg.overlap,
             span=span,
             noise=self._noise,
             clip=self._job.privacy.clip,
@@ -386,8 +417,26 @@ class ScriptTrainer:
             share=1.0 if self.clock is None else self.clock.rate_share,  # scales the learning rate
             judges=script_guards_steps,
             norm=self._norm,
+            leg=None if self.leg is None else self._describe_leg(self.leg),
         )
         self._drops_momentum = False
+        self._script.is_streamed = self.is_streamed
+        if self.is_streamed:  # from now on, each result brings the correction of its fragment
+            self._has_correction = False
+            self._corrected_weights = None
+
+    def _describe_leg(self, leg: Leg) -> Message:
+        """`gossipd.script.transport.requests.Leg` explains the fields."""
+        weights, buffers = ranges_of(self.layout, leg.fragment)
+        corrected = self._corrected_weights or slice(0, 0)
+        return {
+            "first_step": leg.first_step,
+            "steps": leg.steps,
+            "weights": (weights.start, weights.stop),
+            "buffers": (buffers.start, buffers.stop),
+            "corrected": (corrected.start, corrected.stop),
+            "is_fixed": self._job.plan.is_fixed,
+        }
 
     def _extent_of_turn(self) -> tuple[int, int, int]:
         """Return the first round that the script trains, the turn's span, and its overlap."""
@@ -455,6 +504,9 @@ class ScriptTrainer:
         """Let the script write its weights. With training.round_s, also scale the change of the
         parameters. Buffers are not scaled, because they are statistics and not a sum of steps.
         """
+        if self.leg is not None:
+            self._take_fragment(self.leg, ends=done["ends"])
+            return
         scaling = Scaling() if self.clock is None else self.clock.end_turn(done)
         parameters = self.x[:, : self.layout.trained]
         start = None if scaling.stretch == 1 else parameters.clone()
@@ -466,7 +518,7 @@ class ScriptTrainer:
             "write", carry=scaling.carry, counts=scaling.counts, is_edited=edit is not None
         )
         written = self._server.receive("written")
-        self._has_gradient = bool(written.get("gradient"))
+        self.has_gradient = bool(written.get("gradient"))
         if start is not None:
             # `parameters` is a view of `x`, so it has the new values now. This computes
             # start + stretch · (new − start), but keeps a value that the script has set to zero.
@@ -479,6 +531,46 @@ class ScriptTrainer:
             with suppress(LearnerError):
                 self._script.send_with_model("proceed")
                 self._server.receive("loaded")  # the mixing must not change `x` before that
+
+    def _take_fragment(self, leg: Leg, *, ends: bool) -> None:
+        """Let the script write a fragment. A script that `ends` writes all of its weights."""
+        self._server.send("write")
+        self.has_gradient = self._server.receive("written")["gradient"]
+        self.has_fragment = True
+        self._unsent_fragments = leg.fragment.count - 1 if ends else 0
+
+    def begin_streaming(self, *, keeps_own: bool) -> None:
+        """Note that `x` is the joint model now. Unless it `keeps_own`, the script loads that."""
+        self.is_streamed = True
+        self._script.is_streamed = True
+        self._script.changed_ranges = ()
+        self._unmixed = None
+        self._checked_norm = None
+        if keeps_own:
+            self._has_correction = False
+        else:
+            self._script.reload_model()
+        self.mark_joint()
+
+    def on_result(self, ranges: tuple[slice, slice]) -> None:
+        """Note that an entry has changed a fragment's weights and buffers in `x`."""
+        self._script.note_change(
+            tuple(part for part in ranges if part not in self._script.changed_ranges)
+        )
+        self._corrected_weights = ranges[0]
+        self._has_correction = False
+        self.mark_joint()
+
+    def drop_last_weights(self) -> None:
+        """Send no further fragment of a script that has ended."""
+        self._unsent_fragments = 0
+
+    def stop_streaming(self) -> None:
+        """Let `x` be this peer's own model again, as a merge or a whole turn needs."""
+        self.is_streamed = False
+        if self._unsent_fragments:
+            self._unsent_fragments = 0
+            self.put(self.model.memory.sent)
 
     @contextmanager
     def editing_result(self, edit: EditResult | None) -> Iterator[None]:
@@ -499,7 +591,7 @@ class ScriptTrainer:
         """Make the script add this correction to its gradients in the next turn; None adds none."""
         shared = self.model.memory.correction
         self._has_correction = False
-        self._has_gradient = False
+        self.has_gradient = False
         if shared is not None and correction is not None:
             shared.gradient.copy_(correction.gradient)  # torch skips a copy onto itself
             shared.lookahead.copy_(correction.lookahead)
@@ -507,7 +599,7 @@ class ScriptTrainer:
 
     def take_mean_gradient(self) -> Tensor | None:
         """Return the last turn's mean gradient, or None. It is valid until the next `run`."""
-        return self.model.memory.gradient if self._has_gradient else None
+        return self.model.memory.gradient if self.has_gradient else None
 
     def note_incomplete_rounds(self, count: int) -> None:
         """Take the number of successive rounds without a partner's gradient, and warn once."""
@@ -552,6 +644,8 @@ class ScriptTrainer:
         ranges = ranges or (slice(0, self.layout.dimension),)
         if x.data_ptr() != self.x.data_ptr():
             put(self.x, ranges, x)
+        if self.is_streamed:  # the script only looks at `x`, or loads it whole after a reset
+            return
         self._script.note_change(ranges)
         self._checked_norm = None
         self.model.has_weights = True
@@ -571,6 +665,9 @@ class ScriptTrainer:
         but the script drops the overlap: the steps that it has taken since its last turn.
         """
         self._script.drop_own_steps()
+        if self.is_streamed:
+            self._unsent_fragments = 0
+            self._script.reload_model()
 
     def discard_steps(self) -> None:
         """Undo this round's steps in the script: it loads `x`, and drops their momentum."""
@@ -584,7 +681,7 @@ class ScriptTrainer:
         """The loss and the metrics that the script reported in its last turn."""
         progress = self._progress
         self._progress = Progress(losses=None, steps=0)
-        return replace(progress, ended=self._script.has_ended)
+        return replace(progress, ended=self._script.has_ended and not self._unsent_fragments)
 
     def losses_so_far(self) -> Tensor:
         """The mean loss of the turn, float32 [1], for weighting by quality, which is exp(−loss).
@@ -600,6 +697,8 @@ class ScriptTrainer:
         """Raise LearnerError (model) if a value from `put` is not finite. The script checks the
         values that it writes itself.
         """
+        if self.is_streamed:  # a result lies within finite bounds
+            return
         unchecked = self._script.changed_ranges
         # The guard needs the parameters' norm for the next turn anyway. If that norm is finite, so
         # are all parameters, and only the buffers after them remain to be checked.

@@ -281,6 +281,7 @@ class Session:
         sent = self._exchange.hand_over(message, command, progress.steps)
         seconds = self._pauses.worked_s + self._ahead_s
         self._ahead_s = 0.0
+        damped = self._algorithm if self._gossip is None else self._gossip.sliced.algorithm
         reply = messages.LocalDone(
             command.round,
             loss,
@@ -296,8 +297,10 @@ class Session:
             follows_plan=self._script is not None and self._script.follows_plans,
             reference_digest=self._reference_digest,
             copy_names=self._copy_names,
-            damping=float(damping_of(self._algorithm)),
-            step_factor=float(step_factor_of(self._algorithm)),
+            damping=float(damping_of(damped)),
+            step_factor=float(step_factor_of(damped)),
+            can_stream=self._script is not None and self._script.can_stream,
+            has_fragment=self._script is not None and self._script.has_fragment,
         )
         if clock is not None:
             reply = dataclasses.replace(reply, effective_steps=clock.counted, scale=clock.scale)
@@ -361,12 +364,13 @@ class Session:
             self._script.note_incomplete_rounds(self._algorithm.incomplete_rounds)
         # Any round may be the last, after which the algorithm's `finish` hook must run.
         self._model.awaits_finish = isinstance(self._algorithm, Finishes)
+        is_within_turn = command.entry is not None and command.round == self._model.round
         if command.counts:
             self._model.round = command.round
         else:
             self._trainer.repeat()
         _, loss = self._take_progress()
-        change = self._model.relative_change()
+        change = None if is_within_turn else self._model.relative_change()
         reference_digest = self._reference_digest
         seconds = self._pauses.worked_s
         reply = messages.Mixed(

@@ -163,6 +163,7 @@ def take_steps(command: RunLocal, algorithm: Algorithm, exchange: Exchange) -> V
             trainer.use_sites(command.records, command.sites)
         if isinstance(trainer, ScriptTrainer):
             trainer.turn = command.turn
+            trainer.leg = command.leg
         trainer.begin(command.round, rests=command.rests)
         message = exchange.snapshot(command.round)  # this takes the steps
         trainer.check()  # raises if a weight is not finite

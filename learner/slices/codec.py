@@ -11,6 +11,7 @@ from typing import TypeVar
 import msgspec
 
 from learner.protocol.channel import Buffer
+from learner.slices.history import encode
 
 T = TypeVar("T")
 LENGTH = struct.Struct("<I")
@@ -19,7 +20,7 @@ MAX_HEADER_BYTES = 1 << 14
 
 def trailer_of(header: msgspec.Struct) -> bytes:
     """Return the bytes that follow the payload."""
-    encoded = msgspec.msgpack.encode(header)
+    encoded = encode(header)
     return encoded + LENGTH.pack(len(encoded))
 
 

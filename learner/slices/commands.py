@@ -9,6 +9,7 @@ from itertools import accumulate, pairwise
 
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
+from learner.job.streaming import Leg
 from learner.protocol.channel import Buffer
 from learner.protocol.rounds import Contribution, Mix
 from learner.protocol.shared_memory import Payload
@@ -24,10 +25,20 @@ from learner.slices.history import Contributor, Entry, Head, Result, ResultHeade
 from learner.slices.succession import joined, report_in
 
 
+def leg_of(head: Head, job: Job) -> Leg | None:
+    """Return the steps for `Train`; None if they are the whole turn."""
+    if head.stream is None:
+        return None
+    steps = job.training.local_steps
+    later_rounds = job.training.rounds - head.next_round
+    return head.stream.leg(turn_steps=head.turn.span * steps, later_steps=later_rounds * steps)
+
+
 def encode_command(effect: events.Encode, job: Job, *, me: str) -> EncodeSlices:
     """Return the command for `Encode`."""
     head = effect.head
-    return EncodeSlices(head.parts, head.bits_of(me), head.next_round >= job.training.rounds)
+    is_last = head.next_round >= job.training.rounds if head.stream is None else head.stream.is_last
+    return EncodeSlices(head.parts, head.bits_of(me), is_last, head.fragment)
 
 
 def encoded_event(reply: SlicesEncoded, payload: Buffer) -> events.Encoded:
@@ -67,6 +78,7 @@ class Reduction:
             sizes=tuple(len(changes[sender].payload) for sender in senders),
             weights=tuple(records_of(sender) if weighs_records(job) else 1 for sender in senders),
             absent_weight=sum(head.members[member].weight for member in absent),
+            fragment=head.fragment,
         )
         return cls(effect, command, senders)
 
@@ -110,13 +122,14 @@ def mix_command(
         counted=entry.slices_counting(name_of(me)),
         judged_sizes=tuple(map(len, judged_changes)),
         judged_share=entry.shares().get(name_of(judged), 0.0),
+        fragment=head.fragment,
     )
     reducers = tuple(
         Contribution(head.reducers[number], 0.0, size_bytes=len(payload))
         for number, payload in payloads.items()
     )
     command = Mix(
-        head.next_round,
+        entry.round,
         Contribution(me, 0.0),
         reducers,
         judged=judged,

@@ -76,6 +76,7 @@ class Trained:
     founded: Head | None = None
     state: str = ""  # the digest of this peer's joint state, if it has one
     span: int = 1  # the number of the turn's rounds
+    is_whole: bool = True  # false after a leg, when the learner has only one fragment
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,8 @@ from msgspec import Meta
 
 from learner.job.damping import UNKNOWN
 from learner.job.plans import MAX_OWNERS, Turn
-from learner.job.sections.plan import MAX_BITS
+from learner.job.sections.plan import MAX_BITS, MAX_FRAGMENTS
+from learner.job.streaming import WHOLE, Fragment, Stream
 from learner.protocol.channel import Buffer
 
 # The model has up to so many *parts* of equal size, and a slice consists of some of them. Most
@@ -25,7 +26,7 @@ from learner.protocol.channel import Buffer
 MAX_PARTS = 96
 MIN_PART_WEIGHTS = 1024
 MAX_MEMBERS = 2 * MAX_OWNERS  # more may join during the exchange that ends a history
-MAX_ENTRIES = 16  # the most entries that a member keeps
+MAX_ENTRIES = 16  # the most entries that a member keeps, for each fragment
 MIN_SPEED = 1e-100  # far below any real `Report.speed`; a plan's quotients are still finite
 
 Name = Annotated[str, Meta(max_length=64)]  # of a member; or a digest
@@ -45,9 +46,30 @@ def count_parts(weights: int) -> int:
     return max(1, min(MAX_PARTS, weights // MIN_PART_WEIGHTS))
 
 
+def encode(value: Any) -> bytes:
+    """Encode as msgpack. A struct's last field is left out if it is None. So a history that does
+    not stream has the bytes that protocol 25 knows."""
+    return msgspec.msgpack.encode(_without_unset(value))
+
+
+def _without_unset(value: Any) -> Any:
+    if isinstance(value, _Struct):
+        fields = msgspec.structs.astuple(value)
+        value = fields[:-1] if fields[-1] is None else fields
+    return list(map(_without_unset, value)) if isinstance(value, list | tuple) else value
+
+
 def digest_of(value: Any) -> str:
     """Hash anything that msgpack can encode."""
-    return hashlib.blake2b(msgspec.msgpack.encode(value), digest_size=12).hexdigest()
+    return hashlib.blake2b(encode(value), digest_size=12).hexdigest()
+
+
+def fragments_in(state: str) -> list[Fragment]:
+    """Return the fragments from whose digests that of a joint state is made, as in "8/1f…". So an
+    entry needs to hash only its own fragment."""
+    counts = (count for count in range(2, MAX_FRAGMENTS + 1) if state.startswith(f"{count}/"))
+    count = next(counts, 1)
+    return [Fragment(number, count) for number in range(count)]
 
 
 class Report(_Struct, frozen=True):
@@ -63,6 +85,8 @@ class Report(_Struct, frozen=True):
     # Of its last exchanges: the fewest bits a weight that a member sent, for each second that this
     # member waited. 0 if that is not known.
     speed: Annotated[float, Meta(ge=0, lt=1e9)] = 0.0
+    # What an exchange would take without any bytes and work. None if the member cannot stream.
+    latency_s: Seconds | None = None
 
     def __post_init__(self) -> None:
         if 0 < self.speed < MIN_SPEED:
@@ -133,6 +157,7 @@ class Head(_Struct, frozen=True):
     bits: Bits  # for each weight in a result; 0 if the history has ended
     turn: Turn
     slowest: Name = ""  # the member whose line is clearly the slowest
+    stream: Stream | None = None  # None if one entry has the whole model
 
     @property
     def is_first(self) -> bool:
@@ -148,6 +173,20 @@ class Head(_Struct, frozen=True):
     def next_round(self) -> int:
         """The last round of the next turn, which is the number of its exchange."""
         return self.round + self.turn.span
+
+    @property
+    def fragment(self) -> Fragment:
+        """What the next entry has of the model."""
+        return WHOLE if self.stream is None else self.stream.fragment
+
+    @property
+    def ends_turn(self) -> bool:
+        """Whether the next entry is the last of its turn."""
+        return self.stream is None or self.stream.following() is None
+
+    def share_of(self, training: int) -> int:
+        """Return the next entry's share of a turn's `training`, rounded up."""
+        return training if self.stream is None else -(-training // self.stream.legs)
 
     def bits_of(self, member: str) -> float:
         """Return the bits for each weight in a member's next change."""
@@ -180,6 +219,12 @@ class Entry:
         """The members whose change has reached any reducer."""
         headers = (result.header for result in self.results.values())
         return sorted({member.name for header in headers for member in header.contributors})
+
+    @property
+    def round(self) -> int:
+        """The number of completed rounds after this entry. One without results ends its turn."""
+        head = self.head
+        return head.next_round if head.ends_turn or not self.results else head.round
 
     def without(self, slices: Iterable[int]) -> Entry:
         """Return the entry as if these slices had been skipped."""
@@ -216,7 +261,7 @@ class Status(_Struct, frozen=True):
     # `Head.training` as it will be after the next exchange. The history with the most wins.
     outlook: Count = 0
     # The entries that it can give, up to its head.
-    steps: Annotated[tuple[Step, ...], Meta(max_length=MAX_ENTRIES)] = ()
+    steps: Annotated[tuple[Step, ...], Meta(max_length=MAX_ENTRIES * MAX_FRAGMENTS)] = ()
     has_trained: bool = False  # whether its turn is over
     is_downloading: bool = False  # whether it is leaving this head for another history
     unreached: Slices = frozenset()  # the slices whose result it does not expect from the reducer
@@ -226,6 +271,17 @@ class Status(_Struct, frozen=True):
         """Whether the member claims to have a slice's result for a head."""
         is_held = self.head == digest and number in self.held
         return is_held or any(step.parent == digest for step in self.steps)
+
+    def steps_needed_by(self, other: Status) -> int:
+        """Count the last of `steps` that a neighbour has to know: those that it lacks, and the one
+        before, by which it compares its head. While a member is absent, the others keep many."""
+        parents = [step.parent for step in self.steps]
+        if other.is_downloading:
+            return len(parents)
+        if other.head in parents:
+            return len(parents) - max(0, parents.index(other.head) - 1)
+        has_all = self.head in (other.head, *(step.parent for step in other.steps))
+        return min(1, len(parents)) if has_all else len(parents)
 
 
 OUTSIDE = Status()  # that of a member that has sent none

@@ -1,6 +1,6 @@
 """The last entries of a member's history, which slower members can replay.
 
-An entry has about 3 bits a weight, and is kept only while a member may lack it.
+An entry has about 3 bits a weight of its fragment, and is kept only while a member may lack it.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from learner.slices.history import MAX_ENTRIES, Entry, Head, Result, Status, Step
 
-# An absent member can replay so many entries, which have half the bytes of a joint state.
+# An absent member can replay so many entries of each fragment: half the bytes of a joint state.
 ENTRIES_FOR_ABSENT = 8
 
 
@@ -39,11 +39,15 @@ class KeptEntries:
             self._missed.setdefault(member, 1)
         for member in child.members:
             self._missed[member] = 0
+        fragments = child.fragment.count
+        max_missed = ENTRIES_FOR_ABSENT * fragments
         self._missed = Counter(
-            {member: count for member, count in self._missed.items() if count < ENTRIES_FOR_ABSENT}
+            {member: count for member, count in self._missed.items() if count < max_missed}
         )
         # A contributor had the head before that entry, so it may lack the entry itself.
-        count = MAX_ENTRIES if is_replayed else 1 + max(self._missed.values(), default=0)
+        count = (
+            MAX_ENTRIES * fragments if is_replayed else 1 + max(self._missed.values(), default=0)
+        )
         self._kept = self._kept[-count:]
         self.steps = tuple(kept.step for kept in self._kept)
 

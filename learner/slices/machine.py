@@ -10,7 +10,8 @@
                Resting --> Starting --> Training --Trained--> Deciding
 
 A turn begins with `Begin`. If a neighbour has the next entry already, this peer replays that in
-place of a turn. `learner.slices.neighbours` says whom an exchange waits for.
+place of a turn. In a streamed turn (`learner.job.streaming`), each leg goes through all phases.
+`learner.slices.neighbours` says whom an exchange waits for.
 
 Rules kept here:
 - a member encodes and reduces at most once for a head. After a download it may have done so before,
@@ -30,6 +31,7 @@ from collections.abc import Collection, Hashable
 from dataclasses import replace
 from typing import assert_never
 
+from learner.job.sections.plan import MAX_FRAGMENTS
 from learner.protocol.channel import Buffer
 from learner.slices import events
 from learner.slices.events import CHANGE, RESULT, STATE, Effect, Event, Fetch, JointState, Trained
@@ -86,7 +88,8 @@ class Machine:
         self._survey: Survey | None = None  # of the current exchange
         self._fetches: dict[Fetch, None] = {}  # an ordered set
         self._last_own: tuple[str, tuple[Change, ...]] = "", ()  # with the digest of their head
-        self._offered_for = deque[str](maxlen=2 * MAX_ENTRIES)  # heads, also of earlier histories
+        # Heads, also of earlier histories.
+        self._offered_for = deque[str](maxlen=2 * MAX_ENTRIES * MAX_FRAGMENTS)
         self._effects: list[Effect] = []
 
     # What the driver reads.
@@ -235,7 +238,8 @@ class Machine:
     def _on_trained(self, trained: Trained) -> None:
         phase = self.phase
         if isinstance(phase, Training):
-            self.phase = Deciding(phase.exchange, trained)
+            is_whole = phase.exchange.head.stream is None
+            self.phase = Deciding(phase.exchange, replace(trained, is_whole=is_whole))
             return
         assert isinstance(phase, Outside)
         if trained.founded is not None:
@@ -290,7 +294,8 @@ class Machine:
         head = state.head
         # A history without entries cannot have counted any change of this peer.
         is_new = head.is_first and head.digest not in self._offered_for
-        keeps_turn = is_new and head.next_round == download.trained.round
+        trained = download.trained
+        keeps_turn = is_new and trained.is_whole and head.next_round == trained.round
         others = head.members.keys() - {self._me}
         own_share = self._own_share.beside(others, round=head.round) if others else 0.0
         self.phase = Taking(download, head, keeps_turn)
@@ -440,7 +445,8 @@ class Machine:
         exchange = phase.exchange
         entry = Entry(exchange.head, exchange.results).without(skipped)
         has_steps = not isinstance(phase, Starting) and phase.trained.has_steps
-        trained_rounds = exchange.head.turn.span if has_steps and exchange.may_contribute else 0
+        has_turn = has_steps and exchange.may_contribute and exchange.head.ends_turn
+        trained_rounds = exchange.head.turn.span if has_turn else 0
         self.phase = Committing(exchange, entry, trained_rounds)
         self._effects.append(events.Commit(entry))
 

@@ -28,7 +28,8 @@ from dataclasses import dataclass
 from learner.slices.events import Observed
 from learner.slices.history import OUTSIDE, Head, Status
 
-# A joint state has 48 bits a weight. On an equal line, it arrives during about three exchanges.
+# A joint state has 48 bits a weight. On an equal line, it arrives during about three exchanges
+# of each fragment.
 MAX_EXCHANGES_BEHIND = 3
 FIRST_RETRY_S = 0.5
 MAX_RETRY_S = 8.0  # it must exceed the machine's GRACE_S
@@ -202,7 +203,8 @@ class Neighbours:
         if self._exchanges_behind:
             counts = self._exchanges_behind
             catching_up = self.catching_up(head, chain)
-            expected.update(peer for peer in catching_up if counts[peer] >= MAX_EXCHANGES_BEHIND)
+            max_behind = MAX_EXCHANGES_BEHIND * head.fragment.count
+            expected.update(peer for peer in catching_up if counts[peer] >= max_behind)
         expected &= self.usable
         if self.observed.is_held:
             expected.update(head.members)
@@ -251,7 +253,7 @@ def outlook_of(head: Head, *, partners: int) -> int:
     histories that are equal in this, that with more founders wins."""
     members = 1 + partners if partners else 0
     founders = len(head.members) if head.is_first else 0
-    return head.training + members * head.turn.span * len(head.parts) + founders
+    return head.training + head.share_of(members * head.turn.span * len(head.parts)) + founders
 
 
 def _is_in_step(status: Status, head: Head) -> bool:

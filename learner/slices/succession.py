@@ -5,6 +5,8 @@ The next head is a pure function of the entry. So all members have the same plan
 The reducers' rates say how the members' lines compare. How fast they are follows from the time that
 the last exchanges took. A small change arrives in one piece, so its own time says little.
 
+Each entry brings new reducers and bits. The span and the fragments change only between turns.
+
 A history ends with the run, and when whole models are better: the lines have become quick, a member
 wants them, or no member has a link to all others for long.
 """
@@ -23,9 +25,10 @@ from msgspec.structs import replace as replace_fields
 from learner.job import damping
 from learner.job.member_state import MemberState, credible, rate_of
 from learner.job.planning import ENOUGH_BITS, Owner, Plan, Workload, last_bits
-from learner.job.plans import Turn, next_turn, plan_turn
+from learner.job.plans import Turn, may_stream, next_turn, plan_turn
 from learner.job.sections.plan import MAX_BITS
 from learner.job.settings import Job
+from learner.job.streaming import MIN_WEIGHTS, Stream, stream_of
 from learner.slices.assignment import SLOW_SHARE, assign
 from learner.slices.history import Entry, Head, Member, Report, count_parts, digest_of
 from learner.slices.training import in_parts_after
@@ -44,9 +47,15 @@ class Terms:
         """The number of the model's parts."""
         return count_parts(self.sliced_weights)
 
+    @property
+    def can_stream(self) -> bool:
+        """Whether the job and the model allow streaming."""
+        return may_stream(self.job) and self.sliced_weights >= MIN_WEIGHTS
+
 
 def joined(reports: Collection[Report]) -> Report:
     """Combine several members' reports. All wait for the slowest, so its times count."""
+    latencies_s = [report.latency_s for report in reports if report.latency_s is not None]
     return Report(
         steps_s=max(report.steps_s for report in reports),
         work_s=max(report.work_s or report.whole_work_s for report in reports),
@@ -57,6 +66,7 @@ def joined(reports: Collection[Report]) -> Report:
         lacks_link=any(report.lacks_link for report in reports),
         # The member that ends its steps last waits for the lines alone.
         speed=max(report.speed for report in reports),
+        latency_s=max(latencies_s) if len(latencies_s) == len(reports) else None,
     )
 
 
@@ -93,8 +103,13 @@ def first_head(
         return None
     reducers = _assign(terms, reach, rates, before=[""] * terms.part_count)
     rounds_left = terms.job.training.rounds - states[me].round
-    bits, _ = _plan(terms, sorted(states), reducers, rates, report, turn, rounds_left=rounds_left)
-    head = _head(terms, round, turn, dict.fromkeys(sorted(states), 0), bits, reducers, rates)
+    members = sorted(states)
+    plan, _ = _plan(terms, members, reducers, rates, report, turn, rounds_left=rounds_left)
+    stream = None
+    if plan.fragments > 1 and rounds_left:  # the turn's steps are done, as if by the last leg
+        stream = Stream(plan.fragments, plan.fragments, drains=False, index=plan.fragments - 1)
+    bits = dict(zip(members, plan.bits, strict=False))
+    head = _head(terms, round, turn, stream, dict.fromkeys(members, 0), bits, reducers, rates)
     return replace_fields(head, training=training * terms.part_count) if head.is_open else None
 
 
@@ -121,21 +136,31 @@ def next_head(terms: Terms, entry: Entry, *, state: str) -> Head:
 
     members = sorted(weights)
     rounds_left = terms.job.training.rounds - last.next_round
-    bits: dict[str, float] = {}
+    plan = Plan()
     reducers: list[str] = []
     turn = Turn()
     if members:
         before = [last.reducers[number] for number in last.parts]
         reducers = _assign(terms, _candidates(entry, reach), rates, before=before)
-        bits, turn = _plan(
+        plan, turn = _plan(
             terms, members, reducers, rates, report, last.turn, rounds_left=rounds_left
         )
     if members and _needs_whole(report, reach, len(members)):
+        plan = Plan()
+        turn = next_turn(terms.job, plan, overlap=last.turn.overlap, rounds_left=rounds_left)
+    bits = dict(zip(members, plan.bits, strict=False))
+    stream = None
+    if last.stream is not None and entry.round == last.round:  # the turn goes on
+        turn = last.turn
+        stream = last.stream.following()
+        bits = bits or dict.fromkeys(members, last.bits)
+    elif not rounds_left:
         bits = {}
-        turn = next_turn(terms.job, Plan(), overlap=last.turn.overlap, rounds_left=rounds_left)
-    if not rounds_left:
-        bits = {}
-    head = _head(terms, last.next_round, turn, dict(sorted(weights.items())), bits, reducers, rates)
+    elif bits and plan.fragments > 1:
+        drains = turn.span == rounds_left
+        stream = stream_of(plan.fragments, span=turn.span, planned_span=plan.rounds, drains=drains)
+    weights = dict(sorted(weights.items()))
+    head = _head(terms, entry.round, turn, stream, weights, bits, reducers, rates)
     head = replace_fields(head, parent=last.digest, state=state, training=in_parts_after(entry))
     return _sealed(head, results=entry.step.results)
 
@@ -148,6 +173,7 @@ def _report_of(state: MemberState) -> Report:
         follows_plan=state.follows_plan,
         wants_whole=state.wants_whole or state.lacks_kernels,
         lacks_link=state.lacks_link,
+        latency_s=state.latency_s,
     )
 
 
@@ -191,8 +217,8 @@ def _plan(
     last_turn: Turn,
     *,
     rounds_left: int,
-) -> tuple[dict[str, float], Turn]:
-    """Return the bits of each member's changes, or {} for whole models; and the next turn."""
+) -> tuple[Plan, Turn]:
+    """Return the plan, with the bits of each member's changes; and the next turn."""
     count = len(members)
     times = Owner(report.steps_s, report.work_s, whole_work_s=report.whole_work_s)
     usual_rate = median_high(rates.values() or [math.inf])
@@ -205,32 +231,37 @@ def _plan(
     plan_for = partial(
         plan_turn,
         terms.job,
-        terms.workload,
+        replace(terms.workload, latency_s=report.latency_s if terms.can_stream else None),
         follows_plan=report.follows_plan,
         overlap=last_turn.overlap,
         rounds_left=rounds_left,
     )
-    bits, turn = plan_for(owners)
+    plan, turn = plan_for(owners)
     if report.speed and rates:
         # A short wait may be a burst of a limited line. It ends no history, unless the rates agree.
-        finest = (MAX_BITS,) * len(bits)
+        finest = replace(plan, bits=(MAX_BITS,) * len(plan.bits))
         factor = report.speed / min(owner.speed(terms.workload) for owner in owners)
-        bits, turn = plan_for([replace(owner, rate=factor * owner.rate) for owner in owners])
-        bits = bits or finest
-    return dict(zip(members, bits, strict=False)), turn
+        plan, turn_by_speed = plan_for([replace(each, rate=factor * each.rate) for each in owners])
+        if plan.bits or finest.fragments == 1:  # otherwise the fragments need the longer turn
+            turn = turn_by_speed
+        if not plan.bits:
+            plan = finest
+    return plan, turn
 
 
 def _head(
     terms: Terms,
     round: int,
     turn: Turn,
+    stream: Stream | None,
     weights: Mapping[str, int],
     bits: Mapping[str, float],
     reducers: Sequence[str],
     rates: Mapping[str, float],
 ) -> Head:
     """Build a head without its digests and its training. `reducers` has that of each part."""
-    if round + turn.span >= terms.job.training.rounds:
+    is_last = round + turn.span >= terms.job.training.rounds if stream is None else stream.is_last
+    if is_last:
         bits = {member: last_bits(bits[member]) for member in bits}
     # The slowest line has to carry the results too, but too few bits there would harm all owners.
     planned = list(bits.values()) or [0.0]
@@ -248,6 +279,7 @@ def _head(
         bits=result_bits,
         turn=turn,
         slowest=_slowest(rates),
+        stream=stream,
     )
 
 

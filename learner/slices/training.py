@@ -21,11 +21,11 @@ from learner.slices.history import MAX_MEMBERS, Entry
 def in_parts_after(entry: Entry) -> int:
     """Return `Head.training` after an entry."""
     head = entry.head
-    training = head.training
+    training = 0
     for number, result in entry.results.items():
         active = [member for member in result.header.contributors if member.weight]
         training += head.turn.span * head.parts.count(number) * len(active)
-    return training
+    return head.training + head.share_of(training)
 
 
 def after_entry(entry: Entry) -> int:

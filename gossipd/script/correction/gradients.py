@@ -7,6 +7,8 @@ with the next correction and lookahead (`learner.algorithms.scaffold`). The corr
 the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
 
 A turn calls `begin_turn`, then `_correct` and `after_step` around each step, and last `write_mean`.
+While the model is streamed, the sums go on. Each leg calls `take_result` and `correct_part` for the
+fragment that has come back, and `write_part` for the one that leaves.
 
 A `Bucket` lays out several tensors in one flat tensor: `gather` copies them there, and `scatter`
 copies them back. Each parameter has a *slot* with its sum, and the slots of one bucket form a
@@ -31,8 +33,8 @@ Rules kept here:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
-from itertools import chain
+from dataclasses import dataclass, field
+from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Any, Protocol
 
 from gossipd.script.correction.correctable import searches_line
@@ -48,6 +50,7 @@ from gossipd.script.model.buckets import (
     on_host,
     pieces,
 )
+from gossipd.script.model.pieces import Piece, Range, own_values, pieces_in
 from gossipd.script.model.tensors import is_distributed, local_shard, own_shards
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.terminal import say
@@ -67,6 +70,9 @@ SPARSE = (
 )
 
 
+_Counted = tuple[Piece, int]  # with the number of steps in its sum
+
+
 @dataclass(slots=True, eq=False)
 class _Slot:
     """One exchanged parameter. The tensors are this process's shards, and None stands for zeros."""
@@ -75,6 +81,17 @@ class _Slot:
     total: Tensor | None = None  # the sum of the weight's gradients in `steps` steps
     steps: int = 0  # the optimizer steps since the sum was cleared
     lookahead: Tensor | None = None  # kept on the CPU until the weight's first gradient
+    # By range of the flattened weight: the value of `steps` at which `write_part` has cleared it.
+    cleared_at: dict[Range, int] = field(default_factory=dict)
+
+    def counts(self, piece: Piece) -> Iterator[tuple[Piece, int]]:
+        """Cut a piece where its values have different numbers of steps, and yield these too."""
+        start, stop = piece.part.start, piece.part.stop
+        cuts = {at for part in self.cleared_at for at in part if start < at < stop}
+        for first, end in pairwise(sorted({start, stop, *cuts})):
+            covering = (steps for (a, b), steps in self.cleared_at.items() if a <= first < b)
+            own = Piece(piece.tensor, slice(first, end), piece.offset + first - start)
+            yield own, self.steps - max(covering, default=0)
 
 
 @dataclass(slots=True, eq=False)
@@ -165,20 +182,61 @@ class GradientCorrection:
         """Write the mean gradient to `out`, float32, and begin a new sum. Returns False, and writes
         nothing, if no process has added up a step.
         """
-        # `_correct` has counted the skipped steps too.
-        for optimizer, skipped in self._skipped.items():
-            count = int(skipped)
-            for slot, _ in self._slots_of(optimizer):
-                slot.steps -= count
-        has_steps = not self._ranks.all(all(slot.steps <= 0 for slot in self._slots.values()))
-        if has_steps:
-            self._zero_stale_sums()
-            self._divide_into(out)
+        weights = self._parameters()
+        has_steps = self._write_means(pieces_in(weights, (0, _count(weights))), out)
         self._is_mean_written = True
         self._drop_lookaheads()  # the learner overwrites them now
         if not self._is_in_place:  # in place, the sums' memory has the mean, which must stay
             self._clear_sums()
         return has_steps
+
+    @property
+    def is_summing(self) -> bool:
+        """Whether the sums of the present weights can go on without `begin_turn`."""
+        return not self._is_mean_written and list(self._slots) == list(map(id, self._parameters()))
+
+    def write_part(self, part: Range, out: memoryview | None) -> bool:
+        """Like `write_mean`, for a range of the vector. `out` begins with that range."""
+        leaving = pieces_in(self._parameters(), part)
+        has_steps = self._write_means(leaving, out)
+        for piece in leaving:
+            if (slot := self._slots.get(id(piece.tensor))) is None:
+                continue
+            assert slot.total is not None
+            piece.put(slot.total, None)
+            slot.cleared_at[piece.part.start, piece.part.stop] = slot.steps
+            if slot.lookahead is not None:  # the learner overwrites it now
+                _put_lookahead(slot, piece, None)
+        return has_steps
+
+    def take_result(self, part: Range, shared: memoryview | None) -> None:
+        """Take the lookahead of a range that was overwritten, and drop its correction. `shared` is
+        as in `begin_turn`."""
+        import torch
+
+        weights = self._parameters()
+        start = torch.bfloat16.itemsize * (_count(weights) + part[0])
+        arrived = pieces_in(weights, part)
+        lookaheads = own_values(arrived, shared and shared[start:], torch.bfloat16, self._ranks)
+        for values, piece in on_host((values, piece) for piece, values in lookaheads):
+            _put_lookahead(self._slots[id(piece.tensor)], piece, values)
+        corrections = self._corrections()
+        for piece in arrived:
+            if (correction := corrections.get(self._slots[id(piece.tensor)])) is not None:
+                piece.put(correction, None)
+
+    def correct_part(self, part: Range, source: memoryview | None) -> None:
+        """Begin to use a new correction for a range. `source` begins with it, in bfloat16."""
+        import torch
+
+        with torch.inference_mode(False):  # later legs change it
+            for bundle in self._bundles:
+                if bundle.correction is None:
+                    bundle.correction = torch.zeros_like(bundle.total, dtype=torch.bfloat16)
+        corrections = self._corrections()
+        corrected = pieces_in(self._parameters(), part)
+        for piece, values in own_values(corrected, source, torch.bfloat16, self._ranks):
+            piece.put(corrections[self._slots[id(piece.tensor)]], values)
 
     def end(self) -> None:
         """Drop the sums, and neither add up nor correct gradients until the next `begin_turn`."""
@@ -429,15 +487,19 @@ class GradientCorrection:
             for slot in bundle.slots
         ):
             return
-        corrections: dict[_Slot, Tensor] = {}
-        for bundle in self._bundles:
-            if bundle.correction is not None:
-                corrections.update(
-                    zip(bundle.slots, bundle.bucket.views(bundle.correction), strict=True)
-                )
+        corrections = self._corrections()
         self._make_bundles()
         if corrections:
             self._use_corrections(corrections)
+
+    def _corrections(self) -> dict[_Slot, Tensor]:
+        """Return a view of each slot's correction, or none at all."""
+        return {
+            slot: view
+            for bundle in self._bundles
+            if bundle.correction is not None
+            for slot, view in zip(bundle.slots, bundle.bucket.views(bundle.correction), strict=True)
+        }
 
     def _load(self, shared: memoryview | None, weights: Sequence[Tensor]) -> None:
         """Take this process's shards of the correction and the lookahead."""
@@ -468,52 +530,71 @@ class GradientCorrection:
             # overlap, during which the learner writes the next correction there.
             bundle.correction = flat.clone() if flat.is_cpu and not self._is_in_place else flat
 
-    def _divide_into(self, out: memoryview | None) -> None:
-        """Divide each sum of gradients by its number of steps, and write the means to `out`."""
+    def _write_means(self, wanted: Sequence[Piece], out: memoryview | None) -> bool:
+        """Divide the sums of some pieces by their numbers of steps, and write the means to `out`.
+        Returns False, and writes nothing, if no process has a step in them."""
         import torch
 
-        weights = self._parameters()
-        parts = _split_vector(out, torch.float32, weights)
-        places = dict(zip(map(id, weights), parts, strict=True))
-        sums = self._sums_of_processes() if self._is_distributed(weights) else self._own_sums()
-        for slot, total, steps in sums:
-            if (part := places.get(id(slot.weight))) is not None:
-                torch.div(total, max(1, steps), out=part)
-        for key, part in places.items():
+        # `_correct` has counted the skipped steps too.
+        for optimizer, skipped in self._skipped.items():
+            count = int(skipped)
+            for slot, _ in self._slots_of(optimizer):
+                slot.steps -= count
+        self._skipped.clear()
+        self._zero_stale_sums()
+        slots = [(self._slots.get(id(piece.tensor)), piece) for piece in wanted]
+        counted = [pair for slot, piece in slots if slot for pair in slot.counts(piece)]
+        if self._ranks.all(all(steps <= 0 for _, steps in counted)):
+            return False
+        is_distributed = self._is_distributed(self._parameters())
+        sums = self._sums_of_processes(counted) if is_distributed else self._own_sums(counted)
+        flat = None if out is None else torch.frombuffer(out, dtype=torch.float32)
+        for piece, total, steps in sums:
+            if flat is not None:
+                torch.div(total, max(1, steps), out=piece.place_in(flat))
+        for slot, piece in slots:
             # The script has replaced this parameter during the turn, so it has no sum.
-            if key not in self._slots and part is not None:
-                part.zero_()
+            if slot is None and flat is not None:
+                piece.place_in(flat).zero_()
+        return True
 
-    def _own_sums(self) -> Iterator[tuple[_Slot, Tensor, int]]:
-        """Yield each slot with its sum on the CPU, and its number of steps."""
-        for bundle in self._bundles:
-            for slot, total in zip(bundle.slots, bundle.bucket.to_host(bundle.total), strict=True):
-                yield slot, total, slot.steps
+    def _total_of(self, piece: Piece) -> Tensor:
+        total = self._slots[id(piece.tensor)].total
+        assert total is not None
+        return total
 
-    def _sums_of_processes(self) -> Iterator[tuple[_Slot, Tensor, int]]:
+    def _own_sums(self, counted: Sequence[_Counted]) -> Iterator[tuple[Piece, Tensor, int]]:
+        """Yield each piece with its sum on the CPU, and its number of steps."""
+        totals = ((piece.read(self._total_of(piece)), (piece, steps)) for piece, steps in counted)
+        for total, (piece, steps) in on_host(totals, DEVICE_PIECE_VALUES):
+            yield piece, total, steps
+
+    def _sums_of_processes(
+        self, counted: Sequence[_Counted]
+    ) -> Iterator[tuple[Piece, Tensor, int]]:
         """Like `_own_sums`, over all processes, which all call this. It overwrites the sums."""
         import torch
 
         replicated = []
-        for slot in self._slots.values():
-            assert slot.total is not None
+        for piece, steps in counted:
             # A DTensor's gradients were already averaged by FSDP2, so its shards are only gathered.
-            if hasattr(slot.weight, "to_local"):
-                sharded = torch.zeros_like(slot.weight.detach(), dtype=torch.float32)
-                local_shard(sharded).copy_(slot.total)
-                yield slot, self._ranks.whole(sharded).cpu(), slot.steps
+            if hasattr(piece.tensor, "to_local"):
+                sharded = torch.zeros_like(piece.tensor.detach(), dtype=torch.float32)
+                local_shard(sharded).copy_(self._total_of(piece))
+                yield piece, piece.read(self._ranks.whole(sharded)).cpu(), steps
             else:
-                replicated.append((slot.total, slot))
+                replicated.append((piece.read(self._total_of(piece)), (piece, steps)))
         # Each process has the whole of every other weight. Add up their sums.
-        for totals, slots in batches(replicated, max_on_host=MAX_VALUES):
+        for totals, pairs in batches(replicated, max_on_host=MAX_VALUES):
             bucket = Bucket(totals)
             flat = bucket.gather(totals, torch.float32)
             # Add up the numbers of steps too. The mean is then right if all processes step a
             # weight, as with DDP, and if only one does, as with ZeRO.
-            steps = torch.tensor([slot.steps for slot in slots], device="cpu")
+            all_steps = torch.tensor([steps for _, steps in pairs], device="cpu")
             self._ranks.add_up(flat)
-            self._ranks.add_up(steps)
-            yield from zip(slots, bucket.to_host(flat), steps.tolist(), strict=True)
+            self._ranks.add_up(all_steps)
+            own = (piece for piece, _ in pairs)
+            yield from zip(own, bucket.to_host(flat), all_steps.tolist(), strict=True)
 
     def _clear_sums(self) -> None:
         self._skipped.clear()
@@ -521,6 +602,7 @@ class GradientCorrection:
             bundle.is_stale = True
         for slot in self._slots.values():
             slot.steps = 0
+            slot.cleared_at.clear()
 
     def _zero_stale_sums(self) -> None:
         for bundle in self._bundles:
@@ -534,6 +616,27 @@ class GradientCorrection:
 
     def _is_distributed(self, weights: Sequence[Tensor]) -> bool:
         return any(is_distributed(weight, self._ranks) for weight in weights)
+
+
+def _count(weights: Sequence[Tensor]) -> int:
+    return sum(weight.numel() for weight in weights)
+
+
+def _put_lookahead(slot: _Slot, piece: Piece, values: Tensor | None) -> None:
+    """Set the lookahead of a piece; None stands for zeros. That of a whole weight may be a view of
+    the shared memory, so it is never changed in place."""
+    import torch
+
+    if not piece.is_cut:
+        slot.lookahead = values
+        return
+    if slot.lookahead is None:
+        slot.lookahead = torch.zeros(
+            local_shard(slot.weight).shape, dtype=torch.bfloat16, device="cpu"
+        )
+    else:
+        slot.lookahead = slot.lookahead.clone()
+    piece.put(slot.lookahead, values)
 
 
 def _is_large(tensor: Tensor) -> bool:

@@ -20,6 +20,7 @@ from the good model.
 
 Rules kept here:
 - without a suspicion, nothing is changed, and no step is moved to another turn;
+- each leg of a streamed turn is judged as a turn, before its fragment leaves;
 - with torch.distributed, all processes of the script decide on the same numbers, so they do the
   same collective operations;
 - losses that are on a GPU or in several processes are slow to read, so they are read at the end of
@@ -95,6 +96,7 @@ class ScriptGuard:
         self._recovery = recovery
         self._ranks = ranks
         self._turn: _Turn | None = None
+        self._statistics: RunningStatistics | None = None  # see `watch_statistics`
         # Collects the steps' losses or gradient norms, which stay on their device until `_read`.
         self._signals = StepSignals(recovery.gradient_norms, ranks)
         # The recent values with which a new value is compared. It is replaced by a
@@ -114,6 +116,11 @@ class ScriptGuard:
         return self._turn is not None and self._turn.has_loss
 
     @property
+    def is_finite(self) -> bool:
+        """False if this turn is known to have a weight that is NaN or infinite."""
+        return self._turn is None or self._turn.is_finite
+
+    @property
     def is_waiting(self) -> bool:
         """Whether the turn needs further steps before the learner gets its weights."""
         if self._turn is None or not self._turn.is_finite:
@@ -122,11 +129,16 @@ class ScriptGuard:
 
     def begin_turn(self, attachment: Attachment, norm: float) -> None:
         """`norm` is the norm of the good model's parameters."""
-        statistics = RunningStatistics(self._trained.modules, self._ranks)
+        statistics = self._statistics or RunningStatistics(self._trained.modules, self._ranks)
         self._turn = _Turn(attachment, norm, statistics, self._history.losses)
         self._history.begin_turn()
         self._signals.begin_turn()
         self._recovery.find_optimizers()
+
+    def watch_statistics(self) -> None:
+        """Take the running statistics as good now, because the next leg's steps come before its
+        `begin_turn`."""
+        self._statistics = RunningStatistics(self._trained.modules, self._ranks)
 
     def end_turn(self, change: float | None = None) -> None:
         """Reset the turn's state. `change` is the turn's change, or None if the learner does not
@@ -135,6 +147,7 @@ class ScriptGuard:
         if change is not None:
             self._turn_changes.add(change)
         self._turn = None
+        self._statistics = None
         self._inquiry = None
         self._suspect = None
         self._signals.end_turn(goes_on=change is not None or self.discarded > 0)
@@ -277,8 +290,11 @@ class ScriptGuard:
         if self._suspect is not None or self.discarded:
             return
         turn.is_change_judged = True
-        change = self._change(turn)
+        (change,) = self._ranks.largest([self._recovery.change_of_turn(turn.attachment)])
         is_large = self._turn_changes.is_large(change, turn.norm)
+        if is_large or self._inquiry is not None:  # an inquiry needs more than an estimate
+            change = self._change(turn)
+            is_large = self._turn_changes.is_large(change, turn.norm)
         inquiry = self._inquiry
         # `is_gross` allows steps beyond the run's end. They are needed only for a suspicion that
         # would stay undecided without them.

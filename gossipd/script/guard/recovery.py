@@ -14,6 +14,7 @@ Rules kept here:
   reset, because Adam would then take full-sized steps in all weights, without a warm-up;
 - Adam's steps look normal after an extreme gradient, but its large second moments then stop the
   learning for thousands of steps. `cut_moments` repairs them without discarding the update;
+- after a leg, only the fragment that leaves is measured. The others count with their last values;
 - of a norm that differs between the processes, the largest counts.
 """
 
@@ -30,6 +31,8 @@ from gossipd.script.guard.running_statistics import running_statistics
 from gossipd.script.hooks.optimizers import Optimizers, weights_in
 from gossipd.script.hooks.step_hooks import listen_to_steps
 from gossipd.script.model.buckets import norms
+from gossipd.script.model.fragments import Fragments
+from gossipd.script.model.pieces import Range
 from gossipd.script.model.tensors import local_shard
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.optimization.optimizer_state import (
@@ -100,6 +103,15 @@ class Recovery:
         self._seen_optimizers: weakref.WeakSet[Any] = weakref.WeakSet()
         # The result of `change`, cached until the weights change.
         self._change: float | None = None
+        # If only a fragment is about to leave: its range, and the object that measures it.
+        self._leaving: tuple[Range, Fragments] | None = None
+        self._fragment_change: float | None = None  # cached like `_change`
+        self._good_changes: dict[Range, float] = {}  # of each fragment, when it last left
+
+    def judge_only(self, leaving: tuple[Range, Fragments] | None) -> None:
+        """Choose the weights that this turn's measurements are about; None for all."""
+        self._leaving = leaving
+        self.forget_change()
 
     @property
     def knows_optimizers(self) -> bool:
@@ -130,7 +142,7 @@ class Recovery:
         """Count a step, and add its learning rates to the turn's sums."""
         self._steps += 1
         self._steps_in_rate_sums += 1
-        self._change = None
+        self.forget_change()
         for number, group in enumerate(self._groups()):
             if group.get("lr") is not None:
                 self._rate_sums[number] = self._rate_sums.get(number, 0.0) + group["lr"]
@@ -140,6 +152,20 @@ class Recovery:
         if self._change is None:
             self._change = self._trained.weights.distance(_shared_model(attachment))
         return self._change
+
+    def change_of_turn(self, attachment: Attachment) -> float:
+        """Like `change`, or an estimate if only a fragment leaves."""
+        if self._leaving is None:
+            return self.change(attachment)
+        (start, stop), fragments = self._leaving
+        if self._fragment_change is None:
+            self._fragment_change = fragments.distance((start, stop))
+        others = (
+            change
+            for (first, end), change in self._good_changes.items()
+            if end <= start or stop <= first
+        )
+        return math.hypot(self._fragment_change, *others)
 
     def are_finite(self, attachment: Attachment) -> bool:
         """Check whether all values are finite that would be written. All processes call this."""
@@ -156,15 +182,16 @@ class Recovery:
     def forget_change(self) -> None:
         """Drop the cached distance. The script may have changed its weights since its last step."""
         self._change = None
+        self._fragment_change = None
 
     def measure(self, attachment: Attachment) -> Message:
         """Return the norms by which the learner judges a turn, as the field `sizes` of the message
         `done`. This ends the turn's sums of learning rates, and stores the second moments for
         `keep`. All processes call this.
         """
-        change = self.change(attachment)
+        change = self.change_of_turn(attachment)
         self._change = None
-        self._measure_moments()
+        self._measure_moments(only_leaving=True)
         exchanged = set(map(id, self._trained.exchanged()))
         # A second moment is a squared gradient. So the root of the sum of each tensor's largest
         # moment has the scale of a gradient's norm.
@@ -181,6 +208,8 @@ class Recovery:
 
     def on_attached(self, attachment: Attachment) -> None:
         """Treat the state with which the script attaches as a good one."""
+        self.judge_only(None)
+        self._good_changes = {}
         self._measure_moments()
         self.keep(attachment)
 
@@ -191,6 +220,16 @@ class Recovery:
         self._good_moments = self._moments
         self._steps_at_good_moments = self._steps
         self._are_good_moments_from_first_step = False
+        if self._leaving is not None:
+            (start, stop), _ = self._leaving
+            self._good_changes = {
+                (first, end): change
+                for (first, end), change in self._good_changes.items()
+                if end <= start or stop <= first
+            }
+            self._good_changes[start, stop] = self._fragment_change or 0.0
+            if start:  # the other tensors are copied once in a turn
+                return
         self._unshared_copies.clear()
         tensors = self._unshared_tensors(attachment)
         self._unshared_copies += zip(tensors, ExactCopy.of_all(tensors), strict=True)
@@ -232,7 +271,7 @@ class Recovery:
     def bring_back(self, attachment: Attachment, suspect: SuspectedModel) -> None:
         """Continue from a model that was set aside. All processes call this."""
         self._trained.weights.replace(suspect.vector, buffers=attachment.welcome.exchanges_buffers)
-        self._change = None
+        self.forget_change()
         _put_back(suspect.unshared)
         _put_back([(state[key], copy) for state, key, copy in suspect.state])
         for state, steps in suspect.steps:
@@ -243,7 +282,7 @@ class Recovery:
         self._trained.weights.replace(
             _shared_model(attachment), buffers=attachment.welcome.exchanges_buffers
         )
-        self._change = None
+        self.forget_change()
         self.undo()
         # Some optimizers, such as Lookahead, keep copies of the weights. Overwrite these too, or
         # they would bring the discarded steps back.
@@ -340,15 +379,25 @@ class Recovery:
         self._steps_in_rate_sums = 0
         return rate
 
-    def _measure_moments(self) -> None:
+    def _measure_moments(self, *, only_leaving: bool = False) -> None:
         """Store the largest value of each tensor of second moments in `_moments`."""
+        skipped = self._weights_of_other_legs() if only_leaving and self._good_moments else set()
         moments = {
             (id(state.weight), key): tensor
             for state in weight_states(self._all_optimizers())
             for key, tensor in state.floats.items()
-            if key in SECOND_MOMENTS
+            if key in SECOND_MOMENTS and id(state.weight) not in skipped
         }
-        self._moments = dict(zip(moments, norms(list(moments.values()), math.inf), strict=True))
+        self._moments = {key: good for key, good in self._good_moments.items() if key[0] in skipped}
+        self._moments |= zip(moments, norms(list(moments.values()), math.inf), strict=True)
+
+    def _weights_of_other_legs(self) -> set[int]:
+        """Return the ids of the exchanged weights that do not begin in the leaving fragment."""
+        if self._leaving is None:
+            return set()
+        part, fragments = self._leaving
+        beginning = {id(piece.tensor) for piece in fragments.pieces(part) if not piece.part.start}
+        return set(map(id, self._trained.exchanged())) - beginning
 
     def _statistics_norm(self) -> float:
         """Return the Euclidean norm of all running statistics, such as BatchNorm's."""

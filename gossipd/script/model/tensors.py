@@ -146,11 +146,24 @@ class Tensors:
         self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
         self._bucket_values = min(MAX_VALUES, dimension(self.parameters)) // 4
 
-    def write(self, out: memoryview | None, *, buffers: bool, is_loaded: bool = False) -> bool:
+    def write(
+        self,
+        out: memoryview | None,
+        *,
+        buffers: bool,
+        is_loaded: bool = False,
+        ranges: Ranges | None = None,
+    ) -> bool:
         if buffers:
             self._look_for_more_buffers()
+        return self.write_all(self._wholes_on_host(out, buffers, ranges), is_loaded=is_loaded)
+
+    def write_all(
+        self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor]], *, is_loaded: bool
+    ) -> bool:
+        """Like `write`, for the pairs from `on_host`."""
         is_changed = False
-        for values, part in self._on_host(out, buffers):
+        for values, part in pairs:
             if is_loaded and _is_coarse(values):
                 is_changed |= _write_with_remainders(values, part)
             else:
@@ -161,17 +174,17 @@ class Tensors:
     def replace(
         self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
     ) -> None:
-        self._assign(self._parts(source, buffers, ranges), drops_noise=True)
+        self.load_shards(self._own(self.parts(source, buffers, ranges)))
 
     def add(
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
         import torch
 
-        new_parts = list(self._parts(source, buffers, ranges))
-        changes = list(self._parts(sent, buffers, ranges))
+        new_parts = list(self.parts(source, buffers, ranges))
+        changes = list(self.parts(sent, buffers, ranges))
         # Both lists have the parameters first. Count those that are in `ranges`.
-        parameter_count = len(list(self._parts(None, False, ranges)))
+        parameter_count = len(list(self.parts(None, False, ranges)))
         # `changes` has views of `sent`, which now becomes the mixing's change.
         for (tensor, new), (_, old) in zip(new_parts, changes, strict=True):
             if new is None or old is None:
@@ -180,7 +193,7 @@ class Tensors:
                 old.copy_(_rounded(new, tensor).sub_(_rounded(old, tensor)))
             else:
                 torch.sub(new, old, out=old)
-        for targets, parts in self._own_batches(changes[:parameter_count]):
+        for targets, parts in batches(self._own(changes[:parameter_count]), self._bucket_values):
             bucket = Bucket(targets)
             values = bucket.gather(targets, bucket.dtype)
             bucket.scatter(values.add_(bucket.gather(parts, torch.float32)), targets)
@@ -207,10 +220,10 @@ class Tensors:
             change.add_(values)
             if (new >= 0).all():
                 change.copy_(change.where(change > 0, new))
-        self._assign(changes, drops_noise=False)  # `changes` has the new values by now
+        self.load_shards(self._own(changes), drops_noise=False)  # which has the new values by now
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
-        tensors = self._current_parameters() if parameters else []
+        tensors = self.current_parameters() if parameters else []
         if buffers:
             tensors += self._current_buffers()
         parts = [local_shard(tensor) for tensor in tensors if tensor.is_floating_point()]
@@ -223,12 +236,12 @@ class Tensors:
 
     def distance(self, source: memoryview | None) -> float:
         return math.hypot(
-            *(distance(values, part) for values, part in self._on_host(source, False))
+            *(distance(values, part) for values, part in self._wholes_on_host(source, False))
         )
 
     def sample(self) -> list[float]:
         """Return the first 64 values of this process's shard of the largest parameter."""
-        local = local_shard(max(self._current_parameters(), key=lambda tensor: tensor.numel()))
+        local = local_shard(max(self.current_parameters(), key=lambda tensor: tensor.numel()))
         values: list[float] = plain(local).flatten()[:64].float().tolist()
         return values
 
@@ -239,33 +252,32 @@ class Tensors:
             current for name in known if (current := self._current(name, known[name])) is not None
         ]
 
-    def _on_host(
-        self, vector: memoryview | None, buffers: bool
+    def _wholes_on_host(
+        self, vector: memoryview | None, buffers: bool, ranges: Ranges | None = None
     ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-        """Yield each whole tensor on the CPU, and its part of the vector. A process without the
+        parts = self.parts(vector, buffers, ranges)
+        return self.on_host((self._ranks.whole(tensor), part) for tensor, part in parts)
+
+    def on_host(self, gathered: Iterable[Part]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        """Yield each gathered tensor on the CPU, and its part of the vector. A process without the
         vector yields nothing, but helps to gather."""
-        wholes = (
-            (self._ranks.whole(tensor), part) for tensor, part in self._parts(vector, buffers)
-        )
-        needed = ((whole, part) for whole, part in wholes if part is not None)
+        needed = ((whole, part) for whole, part in gathered if part is not None)
         return on_host(needed, self._bucket_values)
 
-    def _own_batches(
-        self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]]
-    ) -> Iterator[tuple[list[torch.Tensor], list[torch.Tensor]]]:
-        """Yield batches as two lists: this process's shards of the tensors, and of their parts."""
+    def _own(self, pairs: Iterable[Part]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        """Yield this process's shard of each tensor, and of its part."""
         import torch
 
         own = own_shards(pairs, self._ranks, torch.float32, self._bucket_values)
-        return batches(((local_shard(tensor), part) for tensor, part in own), self._bucket_values)
+        return ((local_shard(tensor), part) for tensor, part in own)
 
-    def _assign(
-        self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, drops_noise: bool
+    def load_shards(
+        self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor]], *, drops_noise: bool = True
     ) -> None:
-        """Copy each part of the vector into its tensor. `drops_noise` applies `_for_rounding`."""
+        """Copy float32 values into each shard. `drops_noise` applies `_for_rounding`."""
         import torch
 
-        for targets, parts in self._own_batches(pairs):
+        for targets, parts in batches(pairs, self._bucket_values):
             if not targets[0].is_floating_point():
                 for target, part in zip(targets, parts, strict=True):
                     target.copy_(part.round())
@@ -280,7 +292,7 @@ class Tensors:
             bucket.scatter(_for_rounding(values, targets[0]) if drops_noise else values, targets)
             del values  # before the next bucket takes its memory
 
-    def _current_parameters(self) -> list[torch.Tensor]:
+    def current_parameters(self) -> list[torch.Tensor]:
         """The parameters as the model has them now. Raises Refused if one no longer fits."""
         for name, shape in self.parameters:
             current = self._current(name, self._parameters[name])
@@ -368,7 +380,7 @@ class Tensors:
             self._reported.add(name)
             self._say(text)
 
-    def _parts(
+    def parts(
         self, vector: memoryview | None, buffers: bool, ranges: Ranges | None = None
     ) -> Iterator[tuple[torch.Tensor, torch.Tensor | None]]:
         """Yield each tensor with its view of `vector`, or with None if there is no vector. If
@@ -377,7 +389,7 @@ class Tensors:
         import torch
 
         flat = None if vector is None else torch.frombuffer(vector, dtype=torch.float32)
-        tensors = [*self._current_parameters(), *(self._current_buffers() if buffers else ())]
+        tensors = [*self.current_parameters(), *(self._current_buffers() if buffers else ())]
         stop = 0
         for tensor in tensors:
             start = stop

@@ -77,6 +77,8 @@ class Hello:
     """Why `scaffold` cannot correct the script's gradients; '' if it can."""
     follows_plans: bool = False
     """Whether the script can take turns of several rounds, with an overlap that changes."""
+    can_stream: bool = False
+    """Whether it can also take a turn in legs, and hand over fragments of its weights."""
     has_nesterov_momentum: bool = False
     """Whether all optimizers are SGD with Nesterov momentum, as the algorithm `qg-dsgdm` needs."""
     optimizer: dict[str, str] = field(default_factory=dict)
@@ -182,6 +184,7 @@ _HELLO_KEYS: _Keys = {
     "by_clock": ("follows_clock", bool),
     "uncorrected": ("why_uncorrected", str),
     "plans": ("follows_plans", bool),
+    "streams": ("can_stream", bool),
     "nesterov": ("has_nesterov_momentum", bool),
     "optimizer": ("optimizer", _to_texts),
 }

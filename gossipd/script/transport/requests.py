@@ -10,8 +10,27 @@ from gossipd.script.protocol import Message
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Leg:
+    """The steps of a streamed turn that come before one fragment leaves (`learner.job.streaming`).
+
+    - `first_step`: the number of the turn's steps before this leg;
+    - `steps`: the steps of this leg, including those that were taken in the last overlap;
+    - `weights`, `buffers`: the ranges of the vector that the fragment has;
+    - `corrected`: the range whose correction is in the segment `fragment`; it may be empty;
+    - `is_fixed`: whether the job fixes its plan, so that no result may depend on the clock.
+    """
+
+    first_step: int
+    steps: int
+    weights: tuple[int, int]
+    buffers: tuple[int, int]
+    corrected: tuple[int, int]
+    is_fixed: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Turn:
-    """Train one turn.
+    """Train one turn, or one `leg` of it.
 
     - `round`: the round with which the turn begins, from 1;
     - `rounds`: the number of rounds in the whole run;
@@ -45,6 +64,7 @@ class Turn:
     judges: bool = False
     norm: float = 0.0
     corrected: bool = False
+    leg: Leg | None = None
 
     @property
     def last_round(self) -> int:
@@ -180,6 +200,9 @@ class Model:
     version: int
     changed: Ranges | None
     is_joint: bool = False  # whether it is a joint model
+    is_streamed: bool = (
+        False  # whether `changed` overwrites only a part of the script's own weights
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,8 +222,16 @@ def read_request(message: Message) -> Received:
             message["model"],
             None if message["replace"] else message["changed"],
             message["joint"],
+            message.get("streamed", False),
         )
     if (request_type := _TYPES.get(message["kind"])) is None:
         return Received(request=None, model=model)
-    names = [field.name for field in fields(request_type) if field.name in message]
-    return Received(request_type(**{name: message[name] for name in names}), model)
+    arguments = _arguments(request_type, message)
+    if leg := arguments.get("leg"):
+        ranges = {name: tuple(leg[name]) for name in ("weights", "buffers", "corrected")}
+        arguments["leg"] = Leg(**_arguments(Leg, leg | ranges))
+    return Received(request_type(**arguments), model)
+
+
+def _arguments(kind: type[Request | Leg], message: Message) -> Message:
+    return {field.name: message[field.name] for field in fields(kind) if field.name in message}

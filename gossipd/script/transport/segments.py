@@ -6,6 +6,7 @@ of the model; pages that are never touched take no memory.
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
@@ -29,7 +30,8 @@ class Segments:
     """
     sent: memoryview | None = None
     """`model` as the script last wrote or loaded it, float32 [dimension]. Only an overlap needs
-    it."""
+    it. While the model is streamed, it has the buffers that were sent, and at a script's end all
+    of its weights."""
     correction: memoryview | None = None
     """From the learner to the script, bfloat16 [2, trained]: the correction and the lookahead. The
     learner writes it only between turns.
@@ -38,6 +40,8 @@ class Segments:
     """From the script to the learner, float32 [trained]: a turn's mean gradient. The script writes
     it only between the messages `turn` and `written`.
     """
+    fragment: memoryview | None = None
+    """The fragment in flight, while the model is streamed. `FragmentAreas` has its layout."""
 
     @classmethod
     def map(cls, descriptors: Mapping[str, int], size_bytes: int) -> Segments:
@@ -52,11 +56,31 @@ class Segments:
         return cls(**maps)
 
 
-def segment_names(*, has_delay: bool, corrects: bool) -> tuple[str, ...]:
+@dataclass(frozen=True, slots=True)
+class FragmentAreas:
+    """The areas of the segment `fragment`. Each has room for a third of the weights, and is used
+    from its start."""
+
+    values: memoryview  # the fragment's weights, float32. The learner appends its buffers
+    gradient: memoryview  # from the script: its mean gradient, float32
+    correction: memoryview  # from the learner: the correction of the last result, bfloat16
+
+    @classmethod
+    def of(cls, segment: memoryview, *, trained: int) -> FragmentAreas:
+        """`trained` is the number of values in the model's parameters."""
+        third = math.ceil(trained / 3)
+        gradient = len(segment) - BYTES_PER_VALUE * (trained - third)
+        correction = gradient + BYTES_PER_VALUE * third
+        return cls(segment[:gradient], segment[gradient:correction], segment[correction:])
+
+
+def segment_names(*, has_delay: bool, corrects: bool, streams: bool) -> tuple[str, ...]:
     """List the segments that a job needs. `has_delay` is true if it may have an overlap."""
     names = ["model"]
     if has_delay:
         names.append("sent")
     if corrects:
         names += ["correction", "gradient"]
+    if streams:
+        names.append("fragment")
     return tuple(names)

@@ -110,11 +110,14 @@ class Turns:
         # Whether a plan makes the current turn differ from a plain round: it is longer, an overlap
         # follows it, or it begins with the steps of the previous overlap.
         self._is_planned_turn = False
-        # These three decide `is_joint`. The script has the joint model if the last model that it
+        # These four decide `is_joint`. The script has the joint model if the last model that it
         # loaded from shared memory was joint, and its weights have not changed since then.
         self._is_shared_joint = False
+        self._is_streamed = False  # true if it has loaded only fragments of that model
         self._shows_shared_model = False  # true while an evaluation hides the overlap's steps
         self._dropped_steps = 0  # this turn's steps that were lost when the model was replaced
+        self._loaded_models = 0  # how often it has got a whole model
+        self._may_borrow_model = False  # whether the script can be told of a loan in this call
         self._last_steps_done = 0  # the highest value of `steps_done` so far
         self._polled_at = time.monotonic()
 
@@ -135,9 +138,12 @@ class Turns:
         self._handle(Script.ATTACHED)
         self._wait_for_learner()
 
-    def after_step(self) -> None:
-        """Answer the learner, and offer the weights at the end of a turn."""
+    def after_step(self, *, tells_of_changes: bool = False) -> None:
+        """Answer the learner, and offer the weights at the end of a turn. `tells_of_changes` is
+        true if the script learns from this call whether it has got the joint model."""
+        self._may_borrow_model = tells_of_changes
         self.local.after_step()
+        self._end_loan_after_step()
         if self._state.must_wait(self.steps.taken):
             self._wait_for_learner()
         else:
@@ -151,7 +157,8 @@ class Turns:
         elif is_done:
             self._offer()
             # If the extension has borrowed all steps of the next turn, that turn is done at once.
-            while self.steps.borrowed and self.has_done_turn():
+            # So is a leg without steps.
+            while (self.steps.borrowed or self._state.is_leg) and self.has_done_turn():
                 self._offer()
         self._update_peer_round()
         self._handle(Script.STEPPED)
@@ -178,6 +185,9 @@ class Turns:
         """
         if not self._is_attached:
             return False
+        self._may_borrow_model = False
+        self._end_loan_after_step()
+        self._handover.loans.drop()  # a script that ends on the joint model keeps it
         # The steps of an overlap belong to the next turn, so the script waits for that turn to
         # offer them. A script of several processes drops them instead if it exits. The next turn
         # would load the mixed model by a collective operation, and some processes may be gone.
@@ -209,14 +219,15 @@ class Turns:
     @property
     def weights_version(self) -> tuple[int, int]:
         """Changes whenever the network or the guard changes the script's weights."""
-        return self._state.model_version, self._handover.guard.changes
+        return self._loaded_models, self._handover.guard.changes
 
     @property
     def is_joint(self) -> bool:
         """Whether the script's weights are a joint model."""
-        has_own_steps = self.steps.taken > self._dropped_steps and not self._shows_shared_model
+        has_own_steps = self.steps.taken > self._dropped_steps or self._is_streamed
+        has_loaded_model = self._shows_shared_model or not has_own_steps
         # The comparison waits for the device, so it comes last.
-        return self._is_shared_joint and not has_own_steps and self._handover.loaded.matches()
+        return self._is_shared_joint and has_loaded_model and self._handover.loaded.matches()
 
     def has_done_turn(self) -> bool:
         """Check whether the script is in a turn, and has taken all its steps. Without a learner
@@ -287,13 +298,19 @@ class Turns:
         self._dropped_steps = 0
         has_steps = False
         if self._is_attached:
-            done = self.local.end_turn(self._attachment)
+            done = self.local.end_turn(self._attachment, ends=ends)
             self._connection.send("done", ends=ends, samples=samples, **done)
-            has_steps = done["steps"] > 0
+            has_steps = done["fragment"] if self._state.is_leg else done["steps"] > 0
         if self.steps.taken or has_steps:
             self._candidates.store.after_turn(is_last=ends)
         self._handle(TurnDone(has_steps, ends, self.steps.borrowed))
         self._wait_for_learner()
+
+    def _end_loan_after_step(self) -> None:
+        if self._handover.loans.is_open and self.steps.taken:
+            with self.local.times.paused():
+                self._handover.end_loan()
+            self._is_streamed = True
 
     def _wait_for_turn(self) -> bool:
         """Take no step until the script has a turn. Returns False if none comes."""
@@ -357,14 +374,16 @@ class Turns:
             case Turn():
                 self._begin_turn(effect)
             case Snapshot():
-                self.local.before_snapshot(effect)
-                has_gradient = self._handover.snapshot(self._attachment, self.steps.per_turn)
-                waits = self._state.phase is Phase.OFFERING
-                self._connection.send("written", gradient=has_gradient, waits=waits)
+                self._write_snapshot(effect)
             case Proceed():
                 self._handover.forget_mixing()
                 self._connection.send("loaded")
+            case Apply(changed, is_streamed=True) if changed is not None:
+                self._is_streamed = True
+                self._handover.apply_fragments(changed)
             case Apply(changed, keeps_steps):
+                self._is_streamed = False
+                self._loaded_models += 1
                 if changed is None:  # the whole model is replaced
                     self.local.forget_model()
                     self._dropped_steps = self.steps.taken
@@ -407,11 +426,35 @@ class Turns:
             case _:
                 assert_never(effect)
 
+    def _write_snapshot(self, snapshot: Snapshot) -> None:
+        handover = self._handover
+        self.local.before_snapshot(snapshot)
+        ends = self._state.phase is Phase.ENDED
+        has_gradient = handover.snapshot(self._attachment, self.steps.per_turn, ends=ends)
+        self._is_streamed = self._state.is_leg
+        # The learner changes the joint model again once it has the fragment, so lend that now.
+        if self._is_loan_due():
+            handover.lend_joint_model(self._attachment)
+            self._is_shared_joint = True
+            self._is_streamed = False
+            self._loaded_models += 1
+        waits = self._state.phase is Phase.OFFERING
+        self._connection.send("written", gradient=has_gradient, waits=waits)
+
+    def _is_loan_due(self) -> bool:
+        """After a turn's first leg, the joint model is that of the last completed round. A loan
+        needs an overlap, so that the script gets control back before anything else happens."""
+        leg = self._handover.leg
+        if leg is None or leg.first_step or not (self._state.overlap and self._may_borrow_model):
+            return False
+        return leg.is_fixed or self._handover.loans.is_affordable()
+
     def _evaluate(self) -> Message:
         """Evaluate the mixed model of the round, which is the model that an export would have.
         Steps that the script has taken during the overlap are left out.
         """
-        if self._state.phase is not Phase.EXCHANGING or not self.steps.taken:
+        is_overlapping = self._state.phase is Phase.EXCHANGING and self.steps.taken
+        if not (is_overlapping or self._is_streamed):
             return self._score()
         segments = self._attachment.segments
         return self._evaluate_vector(segments.model if segments else None)
@@ -440,10 +483,10 @@ class Turns:
         # Without a plan, the learner sends a span of 0. `turn.delay` is the overlap's steps.
         has_plan = turn.span > 0 and not turn.seconds
         self._is_planned_turn = has_plan and (
-            turn.span > 1 or turn.delay > 0 or self.steps.taken > 0
+            turn.span > 1 or turn.delay > 0 or self.steps.taken > 0 or turn.leg is not None
         )
         is_last_turn = turn.last_round == turn.rounds
-        if is_last_turn and turn.rounds > 1:
+        if is_last_turn and turn.rounds > 1 and not (turn.leg and turn.leg.first_step):
             steps_left = turn.total_steps - (self.steps.taken if has_plan else 0)
             self._end_warnings.on_last_round(steps=steps_left, seconds=turn.seconds)
         self.local.begin_turn(self._attachment, turn)

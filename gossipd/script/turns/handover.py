@@ -2,10 +2,11 @@
 
 The driver calls `take_correction` at a turn's start, `after_step` after each step, and `are_finite`
 and `measure` at its end. The learner then asks for a `snapshot`, or for an `undo` if it rejects the
-turn. `apply` loads the mixed model in one of two ways:
+turn. `apply` loads the mixed model in one of three ways:
 - without an overlap, the script has waited, and the segment `model` replaces its weights;
 - with an overlap, the script has trained on. It adds `model` − `sent` to its weights, which keeps
-  these steps. The segment `sent` has the weights from before the mixing.
+  these steps. The segment `sent` has the weights from before the mixing;
+- if the model is streamed, the result overwrites one fragment (`gossipd.script.model.fragments`).
 
 All processes call these methods. Those without the segments pass None in their place.
 
@@ -25,7 +26,9 @@ from gossipd.script.guard.outliers import ScriptGuard
 from gossipd.script.guard.recovery import Recovery
 from gossipd.script.hooks.optimizers import Optimizers, weights_in
 from gossipd.script.model.fingerprint import Fingerprint
-from gossipd.script.model.tensors import Ranges, Weights
+from gossipd.script.model.fragments import Fragments
+from gossipd.script.model.pieces import Range
+from gossipd.script.model.tensors import Ranges, Tensors, Weights, dimension
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.model.unshared import UnsharedWatcher
 from gossipd.script.optimization.slow_weights import (
@@ -38,7 +41,9 @@ from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Message
 from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment
+from gossipd.script.transport.requests import Leg, Turn
 from gossipd.script.turns.joint_model import ScoreCheck, fingerprint_of
+from gossipd.script.turns.loan import Loans
 
 if TYPE_CHECKING:
     import torch
@@ -88,6 +93,11 @@ class Handover:
         self._correction: GradientCorrection | WholeTurnCorrection | None = correction
         # Whether any turn has had an overlap. Until then, the segment `sent` takes no memory.
         self._has_overlap = False
+        self.leg: Leg | None = None  # of the last turn, if that is streamed
+        self.loans = Loans(ranks)
+        self._fragments: Fragments | None = None  # of the attachment, if it can stream
+        self._judges_fragment = False  # false if the guard has to look at all weights
+        self._arrived: list[Range] = []  # the weights that were overwritten since the last turn
         self.loaded = Fingerprint()
         """The trained weights as gossipd has last loaded them."""
         self.reload_final: Callable[[], None] | None = None
@@ -109,6 +119,9 @@ class Handover:
     def on_attached(self, attachment: Attachment) -> None:
         """Prepare the checks that the learner's welcome message asks for."""
         self._has_overlap = False
+        self.leg = None
+        if isinstance(self._weights, Tensors):
+            self._fragments = Fragments(self._weights, attachment.segments, self._ranks)
         if attachment.welcome.has_guard:
             self._recovery.on_attached(attachment)
         if attachment.welcome.has_secure_aggregation:
@@ -121,6 +134,28 @@ class Handover:
             and self._trained.exchanged()
         ):
             self._unshared_watcher = UnsharedWatcher(self._trained, self._optimizers)
+
+    def begin_turn(self, attachment: Attachment, turn: Turn) -> None:
+        """Prepare for what the turn will hand over."""
+        self.leg = turn.leg
+        self.judge_whole_model()
+        if turn.leg is None and turn.delay:
+            self._expect_overlap(attachment)
+        # Without an overlap, the run's steps are over, and no later step could show any harm.
+        elif turn.leg is not None and (turn.delay or not turn.leg.steps):
+            self._judges_fragment = True
+            self._recovery.judge_only((turn.leg.weights, self._streamed))
+
+    def judge_whole_model(self) -> None:
+        """Let `are_finite` and `measure` look at all weights, even after a leg."""
+        if self._judges_fragment:
+            self._judges_fragment = False
+            self._recovery.judge_only(None)
+
+    @property
+    def _streamed(self) -> Fragments:
+        assert self._fragments is not None, "only torch's tensors are streamed"
+        return self._fragments
 
     def after_turn(self) -> None:
         """Note that the weights are now trained on the owner's records. This replaces `after_step`
@@ -162,6 +197,9 @@ class Handover:
 
     def are_finite(self, attachment: Attachment) -> bool:
         """Check whether all values that a snapshot would write are finite."""
+        if self._judges_fragment and self.leg is not None:
+            seems_finite = self._ranks.all(self._streamed.seem_finite(self.leg))
+            return seems_finite or self._recovery.are_finite(attachment)
         return self._recovery.are_finite(attachment)
 
     def write_first(self, attachment: Attachment) -> None:
@@ -169,39 +207,54 @@ class Handover:
         model = attachment.segments.model if attachment.segments else None
         self._weights.write(model, buffers=attachment.welcome.exchanges_buffers)
 
-    def snapshot(self, attachment: Attachment, steps: int) -> bool:
+    def snapshot(self, attachment: Attachment, steps: int, *, ends: bool) -> bool:
         """Write the weights to shared memory after a turn of `steps` steps. Also write the turn's
-        mean gradient if the learner wants it, and return whether a gradient was written.
+        mean gradient if the learner wants it, and return whether a gradient was written. `ends` is
+        true if the script trains no further.
         """
-        self._write_weights(attachment, steps)
+        self._write_weights(attachment, steps, ends=ends)
         if not attachment.welcome.corrects_gradients or self._correction is None:
             return False
+        if self.leg is not None:
+            assert isinstance(self._correction, GradientCorrection)
+            areas = self._streamed.areas
+            return self._correction.write_part(self.leg.weights, areas and areas.gradient)
         segments = attachment.segments
         return self._correction.write_mean(segments.gradient if segments else None)
 
-    def _write_weights(self, attachment: Attachment, steps: int) -> None:
+    def _write_weights(self, attachment: Attachment, steps: int, *, ends: bool) -> None:
         segments = attachment.segments
         buffers = attachment.welcome.exchanges_buffers
-        self._check_replaced()
-        model = segments.model if segments else None
-        has_moved = self._weights.write(model, buffers=buffers, is_loaded=True)
+        leg = self.leg
+        if leg is None:
+            model = segments.model if segments else None
+            has_moved = self._weights.write(model, buffers=buffers, is_loaded=True)
+        else:
+            has_moved = self._streamed.write(leg, ends=ends, buffers=buffers)
+        self._has_ever_moved = self._has_ever_moved or has_moved
         # The learner has accepted the turn, so the guard may later return to this state.
         if attachment.welcome.has_guard:
             self._recovery.keep(attachment)
-        if segments is None:  # the rest is for the first process
+            if leg is not None:
+                self.guard.watch_statistics()
+        if leg is not None and leg.weights[0]:  # the rest is done once in a turn
+            return
+        self._check_replaced()
+        if segments is None:  # and only in the first process
             return
         if self._unshared_watcher is not None:
             self._unshared_watcher.after_turn()
+        if leg is not None:
+            return
         if (sent := self._sent(attachment)) is not None:
             sent[:] = segments.model
-        if not has_moved and not self._has_ever_moved:
+        if not self._has_ever_moved:
             say(
                 f"{steps} steps have changed no weight. Call peer.step() after"
                 " loss.backward() and optimizer.step(), and attach the model that they train"
             )
-        self._has_ever_moved = self._has_ever_moved or has_moved
 
-    def expect_overlap(self, attachment: Attachment) -> None:
+    def _expect_overlap(self, attachment: Attachment) -> None:
         """Keep the segment `sent` up to date from now on."""
         segments = attachment.segments
         if not self._has_overlap and segments is not None and segments.sent is not None:
@@ -211,10 +264,10 @@ class Handover:
     def _sent(self, attachment: Attachment) -> memoryview | None:
         return attachment.segments.sent if attachment.segments and self._has_overlap else None
 
-    def take_correction(self, attachment: Attachment, *, is_zero: bool) -> None:
-        """With `is_zero`, this turn has no correction, so the gradients are only added up for their
-        mean.
-        """
+    def take_correction(self, attachment: Attachment, turn: Turn) -> None:
+        """If the turn has no correction, the gradients are only added up for their mean."""
+        arrived = self._arrived
+        self._arrived = []
         if not attachment.welcome.corrects_gradients:
             return
         if self._correction is None:
@@ -222,14 +275,23 @@ class Handover:
                 return
             parameters = self._trained.exchanged_parameters
             self._correction = GradientCorrection(self._optimizers, parameters, self._ranks)
-        segments = attachment.segments
-        if segments is None:  # this process gets the correction from the first one
-            self._correction.begin_turn(None)
-        else:
-            # `in_place` lets the correction add up the gradients in the segments, which saves
-            # memory. An overlap forbids that, because the learner uses them during its steps.
-            in_place = None if self._has_overlap else segments
-            self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
+        correction = self._correction
+        segments = attachment.segments  # without them, this process gets all from the first one
+        shared = None if segments is None else segments.correction
+        # `in_place` lets the correction add up the gradients in the segments, which saves memory.
+        # An overlap forbids that, because the learner uses them during its steps.
+        in_place = None if self._has_overlap else segments
+        if turn.leg is None or turn.corrected:
+            correction.begin_turn(shared if turn.corrected else None, in_place=in_place)
+            return
+        assert isinstance(correction, GradientCorrection)
+        if not correction.is_summing:
+            correction.begin_turn(None, in_place=in_place)
+        areas = self._streamed.areas
+        for part in arrived:
+            correction.take_result(part, shared)
+        if turn.leg.corrected[0] < turn.leg.corrected[1]:
+            correction.correct_part(turn.leg.corrected, areas and areas.correction)
 
     def end_correction(self) -> None:
         """Drop the sum of the turn's gradients, and correct no gradient until the next turn."""
@@ -246,6 +308,8 @@ class Handover:
         buffers = attachment.welcome.exchanges_buffers
         mixed = segments.model if segments is not None else None
         sent = self._sent(attachment)
+        self.loans.drop()
+        self._arrived = [(0, dimension(self._weights.parameters))]
         before = self._weights.sample()
         # Some optimizers keep their own copies of the weights, such as Lookahead's slow weights.
         # These move by as much as the weights. If the whole model is replaced, they become equal.
@@ -261,6 +325,29 @@ class Handover:
         self._mixing_samples = (before, self._weights.sample())
         self._idle_sample = None
         self.loaded = self._fingerprint()
+
+    def apply_fragments(self, changed: Ranges) -> None:
+        """Overwrite these ranges of the script's weights by the joint model's."""
+        before = self._weights.sample()
+        with moving_along(self._optimizers):
+            self._arrived += self._streamed.load(changed)
+        self._mixing_samples = (before, self._weights.sample())
+        self._idle_sample = None
+
+    def lend_joint_model(self, attachment: Attachment) -> None:
+        """Load the joint model until `end_loan` (`gossipd.script.turns.loan`)."""
+        assert isinstance(self._weights, Tensors)
+        joint = attachment.segments.model if attachment.segments else None
+        with moving_along(self._optimizers):
+            self.loans.lend(self._weights, joint, buffers=attachment.welcome.exchanges_buffers)
+        self._mixing_samples = None
+        self._idle_sample = None
+        self.loaded = self._fingerprint()
+
+    def end_loan(self) -> None:
+        """Give the script its unsent change back."""
+        with moving_along(self._optimizers):
+            self.loans.add_back()
 
     def _fingerprint(self) -> Fingerprint:
         return fingerprint_of(self._trained, self._all_optimizers)

@@ -37,16 +37,14 @@ class LocalSteps:
 
     def begin_turn(self, attachment: Attachment, turn: Turn) -> None:
         """Prepare the optimizers and the guard for a turn. The script has the mixed weights."""
-        self.steps.per_round = turn.steps
-        self.steps.per_turn = turn.total_steps
-        if turn.delay:  # the steps of the overlap after this turn
-            self._handover.expect_overlap(attachment)
+        self.steps.begin_turn(turn)
+        self._handover.begin_turn(attachment, turn)
         if turn.discards and self._optimizers is not None:  # the learner has undone the last turn
             drop_momentum(self._optimizers.all)
         if turn.mu and self._optimizers is not None:  # the μ of `qg-dsgdm`
             self._momentum = self._momentum or QuasiGlobalMomentum(self._optimizers)
             self._momentum.begin_round(turn.mu)
-        self._handover.take_correction(attachment, is_zero=not turn.corrected)
+        self._handover.take_correction(attachment, turn)
         # A turn by the clock lasts `seconds`, and `share` is its factor for the learning rate.
         if turn.seconds:
             self._rate_scaler.begin_turn(turn.share, self._handover.exchanged())
@@ -97,17 +95,25 @@ class LocalSteps:
         self._guard.conclude()
         self._handover.forget_measurements()  # the script may have changed the weights since
 
-    def end_turn(self, attachment: Attachment) -> Message:
-        """Return the fields of `done` (`gossipd.script.protocol`), and reset the counters."""
+    def end_turn(self, attachment: Attachment, *, ends: bool) -> Message:
+        """Return the fields of `done` (`gossipd.script.protocol`), and reset the counters. `ends`
+        is true if the script trains no further."""
         guard = self._guard
         steps = max(0, self.steps.taken - guard.discarded)
         first_loss = self.losses.first()
         loss, named_losses = self.losses.take()
-        finite = not steps or self._handover.are_finite(attachment)
-        sizes = self._handover.measure(attachment) if steps else None  # norms for the guard
+        # A fragment also has the steps of earlier legs. `conclude` says why some are dropped.
+        is_leg = self._handover.leg is not None
+        has_fragment = is_leg and not (ends and self._ranks.count > 1)
+        if ends or not guard.is_finite:
+            self._handover.judge_whole_model()
+        has_weights = has_fragment if is_leg else steps > 0
+        finite = not has_weights or self._handover.are_finite(attachment)
+        sizes = self._handover.measure(attachment) if has_weights else None  # norms for the guard
         steps_s, step_s = self.times.take(self.steps.taken)
         done = {
             "steps": steps,
+            "fragment": has_fragment,
             "loss": loss if steps else None,
             "steps_s": steps_s,
             "step_s": step_s,
@@ -128,7 +134,7 @@ class LocalSteps:
             self._handover.end_correction()
         # Only the first process can measure how far the turn has moved the weights.
         guard.end_turn(self._ranks.share(sizes["change"]) if sizes else None)
-        self.steps.end_turn()
+        self.steps.end_turn(is_leg=is_leg)
         self._steps_at_last_loss = 0
         return done
 

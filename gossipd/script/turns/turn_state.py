@@ -12,6 +12,9 @@ chooses one.
 If the learner edits the snapshot, an overlap must begin at the result. The script then stays in
 OFFERING until `Proceed` brings that.
 
+Each leg of a streamed turn goes through the same phases. Its overlap is the whole next leg, so that
+is complete as soon as it begins.
+
 From every phase, a lost connection leads to DETACHED, and the job's end to LEFT.
 
 A message of the learner (`Received`) has a request, and may announce a model in shared memory. That
@@ -75,6 +78,7 @@ class State:
     """The learner's number for the model that the script has loaded last; −1 before the first."""
     held: Received | None = None
     """A message that came before the overlap was over. It is handled again before any other."""
+    is_leg: bool = False  # whether the last Turn has brought only a leg
     is_paused: bool = False  # true between the learner's Pause and its Resume
     is_turn_new: bool = False  # true until the turn's first STEPPED, which causes CHECK_LAYERS
 
@@ -126,11 +130,13 @@ class Apply:
 
     - `changed`: the ranges of the shared vector to load, or None for the whole model;
     - `keeps_steps`: true if the script has trained on since the snapshot. Then only the change that
-      the mixing made is added.
+      the mixing made is added;
+    - `is_streamed`: true if the ranges are fragments, which are overwritten in any case.
     """
 
     changed: Ranges | None
     keeps_steps: bool = False
+    is_streamed: bool = False
 
 
 class Do(Enum):
@@ -181,7 +187,8 @@ def handle(state: State, event: Event, steps: int) -> Transition:
             if not event.has_steps:  # the learner has nothing to judge, so do not wait for that
                 phase = _AFTER_VERDICT[phase]
             overlap = max(0, state.overlap - event.borrowed)
-            return replace(state, phase=phase, rounds_done=state.round, overlap=overlap), []
+            rounds_done = state.rounds_done if state.is_leg else state.round
+            return replace(state, phase=phase, rounds_done=rounds_done, overlap=overlap), []
         case Received():
             return _on_message(state, event, steps)
         case _:
@@ -200,7 +207,8 @@ def _on_message(state: State, message: Received, steps: int) -> Transition:
         return replace(state, held=message), []
     applied = replace(state, model_version=model.version, held=None)
     answered, effects = _answer(applied, message.request)
-    return answered, [Apply(model.changed, keeps_steps=is_mixed and steps > 0), *effects]
+    keeps_steps = is_mixed and steps > 0
+    return answered, [Apply(model.changed, keeps_steps, is_mixed and model.is_streamed), *effects]
 
 
 def _answer(state: State, request: Request | None) -> Transition:
@@ -209,7 +217,7 @@ def _answer(state: State, request: Request | None) -> Transition:
         case Turn():  # it covers the rounds from `round` to `last_round`
             state = replace(state, round=request.last_round, rounds_done=request.round - 1)
             state = replace(state, phase=Phase.TRAINING, overlap=request.delay, is_turn_new=True)
-            return state, [request]
+            return replace(state, is_leg=request.leg is not None), [request]
         case Snapshot(is_edited=True) if state.phase is Phase.OFFERING and state.overlap:
             return state, [request]
         case Snapshot() | Proceed() | Undo():

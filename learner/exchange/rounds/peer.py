@@ -1,6 +1,6 @@
 """One peer's part in each round of gossip: encode its message, and mix it with the others'.
 
-There are four ways to do that: `PlainGossip`, `TopKCopies`, `NeighbourCopies` and `SlicedMember`.
+There are four ways to do that: `PlainGossip`, `TopKCopies`, `NeighbourCopies` and `StreamedMember`.
 The job chooses one of the first two. In a planned round, the form of this peer's message
 (`learner.job.forms`) may select the third, and the commands of `learner.protocol.slices` the last.
 
@@ -38,7 +38,7 @@ from learner.exchange.interface import (
 )
 from learner.exchange.joint_model import JointModel
 from learner.exchange.mixing import Sent, offered
-from learner.exchange.sliced.member import SlicedMember
+from learner.exchange.sliced.streaming import StreamedMember
 from learner.exchange.wire_format import split
 from learner.job.forms import CopyForm, Form, MinusOwnEarlier, Whole
 from learner.model.fragments import take_to_cpu
@@ -80,7 +80,7 @@ class GossipExchange:
         )
         self.joint = JointModel(algorithm)
         self.neighbours = NeighbourCopies(self.joint)
-        self.sliced = SlicedMember(self.joint)
+        self.sliced = StreamedMember(self.joint)
         self.message_bytes = self.gossip.message_bytes
         self.training = 0  # in the model, as the daemon has counted it (`learner.slices.training`)
         self._command = RunLocal(0)  # of the current round
@@ -132,6 +132,7 @@ class GossipExchange:
         # Free the copies before the merge. A run's last message does that too, but a script may end
         # its run before that message.
         if isinstance(command, OfferMerge):
+            self.end_streaming()
             self.neighbours.clear()
             self._is_unmixed = False  # the merge mixes the last steps too
             self._kept_weights = None
@@ -140,6 +141,8 @@ class GossipExchange:
     def state(self) -> State:
         """Return the whole training state, so that a resumed run has the same bits."""
         state = self._algorithm.state(copy=False)
+        if self.sliced.is_streaming:  # the joint weights are the model, and stand in for these
+            del state["memory.start"]
         if self.training:
             state[TRAINING] = torch.tensor(self.training)
         return state
@@ -156,6 +159,10 @@ class GossipExchange:
     def begin_round(self, command: RunLocal) -> Callable[[], None]:
         """Return a function that undoes the round's local steps, to be called if they fail."""
         self._command = command
+        if command.leg is None:
+            self.sliced.stop()
+        else:
+            self.sliced.begin_leg()
         return self._algorithm.savepoint(mixes=False)
 
     def snapshot(self, round: int) -> Vector:
@@ -163,6 +170,9 @@ class GossipExchange:
         itself, so call `hand_over` before the model changes.
         """
         turn = self._command.turn
+        if (leg := self._command.leg) is not None:
+            self.sliced.take_leg(round, leg)
+            return self._algorithm.x
         self.joint.before_steps(is_planned=turn.is_planned)
         return self._round.snapshot(round, copy=self.gossip.needs_copy_of_model, span=turn.span)
 
@@ -170,6 +180,8 @@ class GossipExchange:
         """Keep the message for `apply`, and return its bytes. With a plan or in an async job, they
         are empty."""
         self._command = command
+        if command.leg is not None:
+            return NO_PAYLOAD
         self._is_unmixed = bool(steps) or command.turn.is_planned
         if command.turn.is_planned:
             self._unencoded = message
@@ -204,6 +216,10 @@ class GossipExchange:
         use_damping(self._algorithm, torch.tensor([[command.damping]]))
         if command.entry is not None:
             return self._apply_entry(command, command.entry, payload)
+        if self._command.leg is not None:  # it has left a history, and the script keeps its steps
+            self.end_streaming()
+            self.forget()
+            return Completed()
         if self._unencoded is not None:  # this peer has left its history, and mixes with no other
             self.encode(Encode(command.round))
         sent = self._sent
@@ -241,9 +257,17 @@ class GossipExchange:
         self.forget()
         self.training = command.training
         if command.round >= self._algorithm.settings.training.rounds:  # frees their memory
-            self.sliced.forget()
+            if self.sliced.is_streaming:
+                self._algorithm.trainer.reset_optimizer()  # so the script loads the joint model
             self.joint.drop()
+            self.sliced.forget()
         return completed
+
+    def end_streaming(self) -> None:
+        """Drop a streamed joint state, whose weights are about to change without an entry."""
+        if self.sliced.is_streaming or self._command.leg is not None:
+            self.joint.drop()
+            self.sliced.forget()
 
     def _apply_gossip(self, sent: Sent, mixed: Vector) -> memoryview:
         """Give the algorithm the mixed message, and return an async peer's next message. After an

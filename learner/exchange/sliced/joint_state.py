@@ -11,10 +11,11 @@ from itertools import accumulate
 
 import torch
 
-from learner.algorithms.joint import digest_of
+from learner.algorithms.joint import digest_of, joined_digest
 from learner.algorithms.scaffold_state import SharedState
 from learner.errors import LearnerError
 from learner.protocol.channel import Buffer
+from learner.slices.history import fragments_in
 from learner.training.local_training import CORRECTION_DTYPE
 
 
@@ -53,6 +54,8 @@ def decode(data: Buffer, *, weight_count: int, digest: str) -> SharedState:
         for name, part in zip(layout, parts, strict=False)
     }
     state = SharedState(**tensors)
-    if digest_of(state) != digest or not all(part.isfinite().all() for part in tensors.values()):
+    fragments = (state.part(fragment.part(weight_count)) for fragment in fragments_in(digest))
+    has_digest = joined_digest(list(map(digest_of, fragments))) == digest
+    if not has_digest or not all(part.isfinite().all() for part in tensors.values()):
         raise LearnerError("layout", "this joint state is not the one on which the others agree")
     return state

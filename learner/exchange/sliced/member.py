@@ -85,11 +85,16 @@ class SlicedMember:
         self._turn: _Turn | None = None
         # While the remainder has what this peer has learnt during a network split: the bounds of
         # the model that it had then.
-        self._bounds_apart: Floats | None = None
+        self.bounds_apart: Floats | None = None
 
     @cached_property
     def _levels(self) -> LevelCode:
         return LevelCode(self._round.blocks)
+
+    @property
+    def has_turn(self) -> bool:
+        """Whether it has steps that are in no entry yet."""
+        return self._turn is not None
 
     def on_turn(self, message: Vector | None) -> None:
         """Take the algorithm's message after a turn; None if that had no steps, or is undone."""
@@ -98,7 +103,7 @@ class SlicedMember:
     def forget(self) -> None:
         """Drop all that belongs to a history."""
         self._reducer.forget()
-        self._bounds_apart = None
+        self.bounds_apart = None
 
     def answer(self, command: SliceCommand, payload: Received) -> Answer:
         """Return the reply to a command, and its payload."""
@@ -139,7 +144,8 @@ class SlicedMember:
             joint.drop_remainder()
         else:
             count = self._round.weight_count
-            joint.take_state(joint_state.decode(data, weight_count=count, digest=command.digest))
+            state = joint_state.decode(data, weight_count=count, digest=command.digest)
+            joint.take_state(state, digest=command.digest)
         self.forget()
         if turn is not None:
             self._turn = _Turn(turn.message) if command.keeps_turn else None
@@ -150,7 +156,7 @@ class SlicedMember:
         remainder = self._joint.remainder()
         for block in self._round.blocks:
             remainder[block.part] = command.own_share * (weights(block) - start[block.part])
-        self._bounds_apart = self._bounds_of(weights)
+        self.bounds_apart = self._bounds_of(weights)
 
     def _encode(self, command: EncodeSlices) -> list[bytes]:
         """Return this peer's change of each slice."""
@@ -170,7 +176,7 @@ class SlicedMember:
         exact = fields.exact_of(turn.message)
         bits = command.bits
         tracker = None
-        summary = Summary(is_from_split=self._bounds_apart is not None)
+        summary = Summary(is_from_split=self.bounds_apart is not None)
         if isinstance(self._round, JointScaffoldRound):
             has_tracker = fields.exact_field(exact, HAS_GRADIENT).item()
             log_norm = fields.exact_field(exact, LOG_NORM).item()
@@ -187,7 +193,7 @@ class SlicedMember:
         turn.sent = _Sent(changes, tracker)
 
         sent_bounds = bounds.copy()
-        if (apart := self._bounds_apart) is not None:
+        if (apart := self.bounds_apart) is not None:
             sent_bounds[LOW] = numpy.minimum(bounds[LOW], apart[LOW])
             sent_bounds[HIGH] = numpy.maximum(bounds[HIGH], apart[HIGH])
         return [
@@ -249,7 +255,7 @@ class SlicedMember:
         if self._reduced not in results:
             self._reducer.forget()
         if counted:
-            self._bounds_apart = None
+            self.bounds_apart = None
         self._reduced = None
         self._turn = None
         return Completed(

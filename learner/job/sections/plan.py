@@ -8,6 +8,11 @@ from learner.schema import setting
 
 MAX_BITS = 8.0
 MAX_FIXED_ROUNDS = 100
+# Of a streamed model. A result overwrites the steps that its fragment has missed, which would be
+# half of all steps with two fragments.
+MIN_FRAGMENTS = 3
+MAX_FRAGMENTS = 8
+STREAMING_SINCE = 26  # the protocol version
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,11 +51,20 @@ class PlanSettings:
         since=22,
         continues=True,
     )
+    fragments: int = setting(
+        1,
+        "a fixed plan for scripts, with plan.bits: stream the model in so many fragments, from"
+        f" {MIN_FRAGMENTS} on, while the steps go on; 1: the scripts wait for each exchange",
+        minimum=1,
+        maximum=MAX_FRAGMENTS,
+        since=STREAMING_SINCE,
+        continues=True,
+    )
 
     @property
     def is_fixed(self) -> bool:
         """Whether the job says what the plan is."""
-        return self.bits > 0 or self.rounds > 1 or self.overlap > 0
+        return self.bits > 0 or self.rounds > 1 or self.overlap > 0 or self.fragments > 1
 
     @property
     def is_named(self) -> bool:

@@ -1,0 +1,94 @@
+"""Lends the joint model to a script that streams, for one step.
+
+Such a script never has the joint model by itself. But it may validate or save whenever `peer.step`
+returns true, and expects that model then. So it gets the joint weights now and then. After its next
+step, its unsent change is added back.
+
+Rules kept here:
+- adding the change back keeps a script's zeros, and the bounds that it clamps to;
+- loans take at most MAX_TIME_FRACTION of the time. A fixed plan has one in each turn instead, so
+  that its result does not depend on the clock.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from gossipd.script.model.tensors import Tensors, local_shard, own_shards
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.subclasses import assign, plain
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+MAX_TIME_FRACTION = 0.01
+
+
+@dataclass(frozen=True, slots=True)
+class _Unsent:
+    """How this process's shard of a tensor has differed from the joint model."""
+
+    tensor: Tensor
+    change: Tensor  # on the CPU. For a parameter, bfloat16 is enough and takes half the memory
+    low: Tensor  # the shard's smallest value
+    high: Tensor | None  # its largest one; None for a buffer, which may count upwards
+
+
+class Loans:
+    """The loans of one script. All processes call the methods."""
+
+    def __init__(self, ranks: Ranks) -> None:
+        self._ranks = ranks
+        self._unsent: list[_Unsent] | None = None
+        self._lending_s = 0.0
+        self._next_at = 0.0
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the script's unsent change is set aside."""
+        return self._unsent is not None
+
+    def is_affordable(self) -> bool:
+        return self._ranks.all(time.monotonic() >= self._next_at)
+
+    def lend(self, tensors: Tensors, joint: memoryview | None, *, buffers: bool) -> None:
+        """Set the unsent change aside, and load the `joint` model."""
+        import torch
+
+        began = time.monotonic()
+        parameter_ids = set(map(id, tensors.current_parameters()))
+        self._unsent = []
+        for tensor, values in own_shards(tensors.parts(joint, buffers), self._ranks, torch.float32):
+            own = plain(local_shard(tensor))
+            if not own.numel():
+                continue
+            is_parameter = id(tensor) in parameter_ids
+            change = own.float() - values.to(own.device, own.dtype).float()
+            change = change.to("cpu", torch.bfloat16 if is_parameter else torch.float32)
+            low, high = own.aminmax()
+            self._unsent.append(_Unsent(tensor, change, low, high if is_parameter else None))
+        tensors.replace(joint, buffers=buffers)
+        self._lending_s = time.monotonic() - began
+
+    def add_back(self) -> None:
+        """Add the unsent change to the script's tensors, as its step has left them."""
+        began = time.monotonic()
+        for unsent in self._unsent or ():
+            local = local_shard(unsent.tensor)
+            stepped = plain(local)
+            values = stepped + unsent.change.to(stepped.device)
+            low, high = stepped.aminmax()
+            values.clamp_(min=low.minimum(unsent.low.to(low)))
+            if unsent.high is not None:
+                values.clamp_(max=high.maximum(unsent.high.to(high)))
+                values.mul_(stepped.sign().abs_())
+            assign(local, values if local.is_floating_point() else values.round_())
+        self._unsent = None
+        now = time.monotonic()
+        self._next_at = now + (self._lending_s + now - began) / MAX_TIME_FRACTION
+
+    def drop(self) -> None:
+        """Let the script keep the joint model."""
+        self._unsent = None
