@@ -26,6 +26,7 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
+from itertools import cycle, islice, pairwise
 from typing import Any, Protocol, TypeVar
 
 import numpy
@@ -115,20 +116,22 @@ def _beta_of(state: SharedState) -> float:
 class JointRound(RoundWithState):
     """The joint rounds of `dpsgd`, for one peer."""
 
+    # Only for a fragment: the slice of each part. Parts of one slice then share their blocks.
+    parts: Sequence[int] = ()
+
     @cached_property
     def blocks(self) -> Blocks:
         """The blocks of the exchanged weights."""
-        return Blocks(self.tensor_sizes, self.cuts)
-
-    @cached_property
-    def part_count(self) -> int:
-        """The number of parts (`learner.slices`). A fragment is given that of its model."""
-        return count_parts(self.weight_count)
+        cuts = self.cuts
+        if self.parts:
+            slices = pairwise(islice(cycle(self.parts), len(cuts)))
+            cuts = [cut for cut, pair in zip(cuts[1:], slices, strict=True) if pair[0] != pair[1]]
+        return Blocks(self.tensor_sizes, cuts)
 
     @cached_property
     def cuts(self) -> list[int]:
         """Where the weights change from one part of the model to the next (`learner.slices`)."""
-        return even_cuts(self.weight_count, self.part_count)
+        return even_cuts(self.weight_count, len(self.parts) or count_parts(self.weight_count))
 
     def own_weights(self) -> Callable[[Block], Floats]:
         """Return a function that reads a block of this peer's weights."""

@@ -47,8 +47,9 @@ MIN_EXCHANGES = 10
 # too short makes the scripts wait, and a quick exchange cannot make up for that.
 SLACK = 1.3
 FEWER_FRAGMENTS = MAX_FRAGMENTS // 2  # for long round trips, short turns and small models
-# In a model with fewer weights, the headers of MAX_FRAGMENTS would add over an eighth to the bytes.
-SMALL_WEIGHTS = 400_000
+# Each slice of a fragment costs about a kilobyte in headers and control messages. That is a sixth of
+# its bytes if it has so many weights.
+MIN_SLICE_WEIGHTS = 16_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +139,7 @@ def _streamed(
     exchange_s = work_s + enough_s
     # Each fragment pays the latency. Together, that should take at most half of an exchange.
     has_long_latency = MAX_FRAGMENTS * workload.latency_s > exchange_s / 2
-    is_small = workload.weights < SMALL_WEIGHTS
+    is_small = workload.weights < MAX_FRAGMENTS * len(speeds) * MIN_SLICE_WEIGHTS
     fragments = FEWER_FRAGMENTS if has_long_latency or is_small else MAX_FRAGMENTS
     work_s += fragments * workload.latency_s
 

@@ -100,6 +100,13 @@ class SlicedMember:
         """Take the algorithm's message after a turn; None if that had no steps, or is undone."""
         self._turn = None if message is None else _Turn(message)
 
+    def moved_to(self, joint: JointModel) -> SlicedMember:
+        """Return a member with this one's turn, for the same model in other blocks."""
+        member = SlicedMember(joint)
+        member.on_turn(None if self._turn is None else self._turn.message)
+        member.bounds_apart = self.bounds_apart
+        return member
+
     def forget(self) -> None:
         """Drop all that belongs to a history."""
         self._reducer.forget()

@@ -17,6 +17,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import cast
@@ -58,9 +59,22 @@ class _Part:
         joint = JointModel(self.algorithm)
         self.member = SlicedMember(joint)
         self.round = joint.arithmetic
-        self.round.part_count = whole.arithmetic.part_count
         own = whole.arithmetic.own
         self.round.own = OwnState(damping=own.damping, step_factor=own.step_factor)
+
+    def cut(self, parts: Sequence[int]) -> tuple[int, ...]:
+        """Prepare for the slices of a head's `parts`, and return the parts to use.
+
+        They are sorted, so that a slice has few long blocks. Otherwise the work and the headers for
+        each block would grow with the number of fragments.
+        """
+        in_order = tuple(sorted(parts))
+        if self.round.parts != in_order:
+            joint = JointModel(self.algorithm)
+            self.round = joint.arithmetic
+            self.round.parts = in_order
+            self.member = self.member.moved_to(joint)
+        return in_order
 
     def bind(self) -> None:
         """View the whole model's tensors as they are now."""
@@ -156,6 +170,7 @@ class StreamedMember:
             part = self._part(command.fragment)
             if isinstance(command, EncodeSlices):
                 self._take_from_whole_turn(part)
+            command = replace(command, parts=part.cut(command.parts))
             return part.member.answer(command, payload)
         if isinstance(command, TakeJointState):
             self.stop()
@@ -176,6 +191,7 @@ class StreamedMember:
             self._share_weights(keeps_own=self._whole.has_turn)
         if isinstance(self._round, ScaffoldRound):
             self._share_momentum()
+        layout = replace(layout, parts=part.cut(layout.parts))
         part.bind()
         use_damping(part.algorithm, torch.tensor([[command.damping]]))
         completed = part.member.apply(command, layout, payload)
