@@ -35,6 +35,8 @@ def plan_in_words(plan: ExchangePlan) -> str:
     text = f"{plan['bits']:.2g} bits a weight" if plan["bits"] else "whole models"
     if plan["rounds"] > 1:
         text += f" every {plan['rounds']} rounds"
+    if "fragments" in plan:
+        text += f", streamed in {plan['fragments']} fragments"
     if plan["overlap"]:
         text += f", overlap of {counted(plan['overlap'], 'step')}"
     return text

@@ -37,6 +37,9 @@ class ExchangePlan(TypedDict):
     rounds: Annotated[int, "how many rounds were trained since the exchange before"]
     overlap: Annotated[int, "the steps that were taken during the exchange"]
     slowest: Annotated[str | None, "the id of a member whose line is far slower than the others'"]
+    fragments: NotRequired[
+        Annotated[int, "only if the model was streamed: in so many parts, while the steps went on"]
+    ]
 
 
 class RoundMetrics(RoundFigures):

@@ -68,7 +68,10 @@ def has_impossible_times(member: str, states: Mapping[str, MemberState]) -> bool
     max_s = max(witness.credible_s for witness in witnesses)
     min_rate = min(witness.min_rate for witness in witnesses) / SLACK
     times = states[member].times
-    if max(times.steps_s, times.work_s, times.whole_work_s) > max_s:
+    if (
+        max(times.steps_s, times.work_s, times.whole_work_s, states[member].latency_s or 0.0)
+        > max_s
+    ):
         return True
     return any(rate < min_rate for rate in states[member].rates.values())
 
@@ -82,7 +85,7 @@ def disbelieved(states: Mapping[str, MemberState]) -> tuple[str, ...]:
 def credible(states: Mapping[str, MemberState]) -> dict[str, MemberState]:
     """Return all states, but without the measurements of members that `has_impossible_times`."""
     unmeasured = {
-        member: replace(state, times=Owner(0.0, 0.0), rates={})
+        member: replace(state, times=Owner(0.0, 0.0), rates={}, latency_s=state.latency_s and 0.0)
         for member, state in states.items()
         if has_impossible_times(member, states)
     }

@@ -47,8 +47,8 @@ MIN_EXCHANGES = 10
 # too short makes the scripts wait, and a quick exchange cannot make up for that.
 SLACK = 1.3
 FEWER_FRAGMENTS = MAX_FRAGMENTS // 2  # for long round trips, short turns and small models
-# Each slice of a fragment costs about a kilobyte in headers and control messages. That is a sixth of
-# its bytes if it has so many weights.
+# Each slice of a fragment costs about a kilobyte in headers and control messages. That is a sixth
+# of its bytes if it has so many weights.
 MIN_SLICE_WEIGHTS = 16_000
 
 

@@ -55,22 +55,22 @@ class Stream(NamedTuple):
     fragments: Annotated[int, Meta(ge=MIN_FRAGMENTS, le=MAX_FRAGMENTS)]
     legs: Annotated[int, Meta(ge=1, le=MAX_FRAGMENTS)]
     drains: bool
-    index: Annotated[int, Meta(ge=0, lt=2 * MAX_FRAGMENTS)] = 0  # of the next exchange
+    position: Annotated[int, Meta(ge=0, lt=2 * MAX_FRAGMENTS)] = 0  # of the next exchange
 
     @property
     def fragment(self) -> Fragment:
         """That of the next exchange."""
-        return Fragment(self.index % self.fragments, self.fragments)
+        return Fragment(self.position % self.fragments, self.fragments)
 
     @property
     def is_last(self) -> bool:
         """Whether the next exchange is the last of its fragment in the run."""
-        return self.drains and self.index + 1 >= self.legs
+        return self.drains and self.position + 1 >= self.legs
 
     def following(self) -> Stream | None:
         """Return the position after the next exchange; None if that ends the turn."""
         exchanges = self.legs + self.fragments - 1 if self.drains else self.legs
-        return self._replace(index=self.index + 1) if self.index + 1 < exchanges else None
+        return self._replace(position=self.position + 1) if self.position + 1 < exchanges else None
 
     def leg(self, *, turn_steps: int, later_steps: int) -> Leg:
         """Return the leg before the next exchange. The run has `later_steps` after this turn."""
@@ -78,7 +78,7 @@ class Stream(NamedTuple):
         def steps_in(legs: int) -> int:
             return min(legs * turn_steps // self.legs, turn_steps + later_steps)
 
-        first, last, due = (steps_in(self.index + legs) for legs in range(3))
+        first, last, due = (steps_in(self.position + legs) for legs in range(3))
         return Leg(self.fragment, first, steps=last - first, overlap=due - last)
 
 

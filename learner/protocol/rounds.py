@@ -74,6 +74,11 @@ class LocalDone:
     can_stream: bool = False  # whether the script can take a turn in legs
     has_fragment: bool = False  # whether a leg has ended with a change to send, even without steps
 
+    @property
+    def has_change(self) -> bool:
+        """Whether the learner has something to add to the exchange."""
+        return self.has_fragment or self.steps > 0
+
 
 @dataclass(frozen=True, slots=True)
 class LoadKernels:

@@ -681,7 +681,7 @@ class ScriptTrainer:
         """The loss and the metrics that the script reported in its last turn."""
         progress = self._progress
         self._progress = Progress(losses=None, steps=0)
-        return replace(progress, ended=self._script.has_ended and not self._unsent_fragments)
+        return replace(progress, ended=self._script.has_ended and not self.has_fragment)
 
     def losses_so_far(self) -> Tensor:
         """The mean loss of the turn, float32 [1], for weighting by quality, which is exp(−loss).

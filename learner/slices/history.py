@@ -92,6 +92,18 @@ class Report(_Struct, frozen=True):
         if 0 < self.speed < MIN_SPEED:
             raise ValueError("speed out of range")
 
+    @property
+    def longest_s(self) -> float:
+        """The longest of its times."""
+        return max(self.steps_s, self.work_s, self.whole_work_s, self.latency_s or 0.0)
+
+    def without_times(self) -> Report:
+        """Return the report with all times at 0, which stands for unknown."""
+        latency_s = None if self.latency_s is None else 0.0
+        return msgspec.structs.replace(
+            self, steps_s=0.0, work_s=0.0, whole_work_s=0.0, latency_s=latency_s
+        )
+
 
 class ChangeHeader(_Struct, frozen=True):
     """What comes with a member's change of one slice."""

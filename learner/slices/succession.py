@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from statistics import median_high, median_low
@@ -55,7 +55,6 @@ class Terms:
 
 def joined(reports: Collection[Report]) -> Report:
     """Combine several members' reports. All wait for the slowest, so its times count."""
-    latencies_s = [report.latency_s for report in reports if report.latency_s is not None]
     return Report(
         steps_s=max(report.steps_s for report in reports),
         work_s=max(report.work_s or report.whole_work_s for report in reports),
@@ -66,7 +65,7 @@ def joined(reports: Collection[Report]) -> Report:
         lacks_link=any(report.lacks_link for report in reports),
         # The member that ends its steps last waits for the lines alone.
         speed=max(report.speed for report in reports),
-        latency_s=max(latencies_s) if len(latencies_s) == len(reports) else None,
+        latency_s=_latency_s(reports, max),
     )
 
 
@@ -79,7 +78,16 @@ def report_in(entry: Entry) -> Report:
         steps_s=median_low(report.steps_s for report in reports),
         work_s=median_low(report.work_s for report in reports),
         whole_work_s=median_low(report.whole_work_s for report in reports),
+        latency_s=_latency_s(reports, median_low),
     )
+
+
+def _latency_s(
+    reports: Collection[Report], combine: Callable[[list[float]], float]
+) -> float | None:
+    """Return None unless all can stream."""
+    known = [report.latency_s for report in reports if report.latency_s is not None]
+    return combine(known) if len(known) == len(reports) else None
 
 
 def first_head(
@@ -107,7 +115,7 @@ def first_head(
     plan, _ = _plan(terms, members, reducers, rates, report, turn, rounds_left=rounds_left)
     stream = None
     if plan.fragments > 1 and rounds_left:  # the turn's steps are done, as if by the last leg
-        stream = Stream(plan.fragments, plan.fragments, drains=False, index=plan.fragments - 1)
+        stream = Stream(plan.fragments, plan.fragments, drains=False, position=plan.fragments - 1)
     bits = dict(zip(members, plan.bits, strict=False))
     head = _head(terms, round, turn, stream, dict.fromkeys(members, 0), bits, reducers, rates)
     return replace_fields(head, training=training * terms.part_count) if head.is_open else None

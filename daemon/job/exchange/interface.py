@@ -38,6 +38,7 @@ from gossipd.messages import NO_MESSAGE, Message
 from learner.job.damping import UNKNOWN
 from learner.job.plans import MAX_OWNERS, UNPLANNED, Turn
 from learner.job.settings import Job
+from learner.job.streaming import Leg
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import Configured, LocalDone, Mixed
 from overlay.transfer.data_link import Blob
@@ -172,6 +173,26 @@ class Exchange:
     def follows_history(self) -> bool:
         """Whether a history's joint model will replace any other model of this peer."""
         return False
+
+    # For an exchange that streams (`learner.job.streaming`).
+
+    @property
+    def leg(self) -> Leg | None:
+        """The steps before this exchange; None if they are the whole turn."""
+        return None
+
+    @property
+    def ends_turn(self) -> bool:
+        """After `encode`: whether this exchange is expected to be the last of its turn."""
+        return True
+
+    @property
+    def is_within_turn(self) -> bool:
+        """After `on_mixed`: whether the turn has a further leg."""
+        return False
+
+    async def before_leg(self, number: int) -> None:
+        """Like `before_training`, for such a leg."""
 
     # Whose model this peer has to take.
 

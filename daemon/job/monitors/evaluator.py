@@ -50,6 +50,7 @@ class Evaluator:
         self._trains_script = job.trains_script
         self._is_due = False
         self._compares = False  # whether this round's evaluation has comparisons
+        self._has_unmixed_model = True
         self._is_judging = False  # whether a neighbour is judged in this round
         # This round's evaluations, before and after the mixing.
         self._before: Evaluated | None = None
@@ -60,9 +61,16 @@ class Evaluator:
         self._next_judging_at = -math.inf  # the earliest time at which a neighbour is judged again
         local.influence.clear()  # it has the last `Judged` of each neighbour, by peer id
 
-    def begin(self, number: int, done: LocalDone, *, span: int = 1) -> None:
+    def skip(self) -> None:
+        """Evaluate nothing in this exchange, because its turn goes on."""
+        self._is_due = self._compares = False
+        self._before = self._after = None
+
+    def begin(
+        self, number: int, done: LocalDone, *, span: int = 1, has_unmixed_model: bool = True
+    ) -> None:
         """Decide whether to evaluate, after the local training of the `span` rounds that end with
-        round `number`.
+        round `number`. A model that is streamed is never unmixed as a whole.
         """
         self._evaluations.worked(done.steps, done.seconds)
         now = trio.current_time()
@@ -79,6 +87,7 @@ class Evaluator:
             number, turn_s
         )
         self._compares = self._is_due and is_affordable
+        self._has_unmixed_model = has_unmixed_model
         self._before = self._after = None
 
     @property
@@ -90,7 +99,7 @@ class Evaluator:
         """Evaluate the unmixed model, if that is due. This runs while the neighbours' models are
         transferred.
         """
-        if self._compares:
+        if self._compares and self._has_unmixed_model:
             self._before, _ = await self._learner.call(Evaluate(is_brief=True), Evaluated)
 
     def whom_to_judge(self, senders: Collection[str]) -> str:

@@ -52,7 +52,8 @@ def add_round(progress: Progress, result: RoundResult) -> None:
     if not result.is_merge:
         wait_s = result.wait_s or 0.0
         # With overlap, this peer trains during a part of the wait, so that time is not lost.
-        has_overlap = result.plan is not None and result.plan["overlap"] > 0
+        plan = result.plan
+        has_overlap = plan is not None and (plan["overlap"] > 0 or "fragments" in plan)
         overlap_s = wait_s - result.lost_wait_s if has_overlap else 0.0
         partners_s = progress.waits.end_round(
             round_s, wait_s, is_whole=not result.missing, overlap_s=overlap_s

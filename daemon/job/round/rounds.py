@@ -13,6 +13,8 @@ model, and lets the *meters* take further measurements of it, such as of its pri
 `training.delay`, it then *runs ahead*: it takes the first steps of the next round. The mixing waits
 for all side work.
 
+A streamed turn repeats the steps 1 to 3 for each of its legs.
+
 A peer that has missed an exchange of a joint model mixes it later, in a round without steps.
 
 If the exchange is all or nothing, a round that does not count is discarded: its training is undone,
@@ -41,6 +43,7 @@ from daemon.job.privacy.ledger import Ledger
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.round.counter import RoundCounter
 from daemon.job.round.known_sizes import KnownSizes
+from daemon.job.round.legs import Exchanged, as_one_turn
 from daemon.job.round.paces import Paces
 from daemon.job.round.work import Work
 from daemon.job.state.round_result import RoundResult
@@ -84,6 +87,7 @@ class Rounds:
         self._paces = paces
         self._lies = lies
         self._lie_to: tuple[str, ...] = ()  # the neighbours that get a forged model in this round
+        self._partners: Sequence[str] = ()  # of the last exchange, as they were before it
         self._meters = meters
         self._evaluator = Evaluator(local, setup.learner, job, configured)
         self._sizes = KnownSizes(local, job)
@@ -111,39 +115,19 @@ class Rounds:
 
         exchange = self._exchange
         have_peers_changed = await exchange.before_training(number)
-        number += exchange.turn.span - 1  # from here on, the turn's last round
-        rests = await self._ledger.rests(number, has_ended=bool(self._work.ended))
-        if exchange.is_replaying:
-            done = LocalDone(number, loss=None, steps=0, seconds=0.0, can_evaluate=False)
-            message = None
-            rests = True
-        else:
-            done, message = await self._train(number, rests=rests, restart=have_peers_changed)
-        # A cut-off peer repeats the same round number. Add the repeats, so that evaluations still
-        # become due.
-        self._evaluator.begin(number + self._counter.repeats, done, span=exchange.turn.span)
-
-        partners = exchange.joint_partners or self._counter.partners()
-        is_cut_off = not self._counter.counts(partners)
-        trained = Trained(
-            round=number,
-            message=message,
-            local_s=done.seconds,
-            is_cut_off=is_cut_off,
-            is_run_over=is_run_over,
-            is_idle=not done.steps,
-            damping=done.damping,
-            judged=self._evaluator.whom_to_judge(exchange.joint_partners),
-        )
-        averaged = await self._average(trained, rests=rests)
-        del message, trained  # frees the message's memory before the evaluation
+        legs = [await self._train_and_mix(number, is_run_over, restart=have_peers_changed)]
+        while exchange.is_within_turn:
+            number = local.progress.position.round + 1  # a download may have changed it
+            await exchange.before_leg(number)
+            legs.append(await self._train_and_mix(number, is_run_over, restart=False))
+        done, averaged = as_one_turn(legs)
         number = averaged.mixed.round  # after a download, that of the other history
         for meter in self._meters:
             await meter.after_mixing(number)
         if exchange.is_all_or_nothing and not averaged.gathered.counts:
             return None
         # With secure aggregation or slices, the partners are the members of the mean.
-        partners = averaged.gathered.summed or partners
+        partners = averaged.gathered.summed or self._partners
         self._counter.update_group_size(partners, trio.current_time() - started)
         averaged = await self._with_completed(averaged)
 
@@ -153,6 +137,45 @@ class Rounds:
         for meter in self._meters:
             result = meter.report(result)
         return result
+
+    async def _train_and_mix(
+        self, number: int, is_run_over: Callable[[], bool], *, restart: bool
+    ) -> Exchanged:
+        """Run the turn that begins with round `number`, or its next leg, up to the mixing."""
+        exchange = self._exchange
+        number += exchange.turn.span - 1  # from here on, the turn's last round
+        rests = await self._ledger.rests(number, has_ended=bool(self._work.ended))
+        if exchange.is_replaying:
+            done = LocalDone(number, loss=None, steps=0, seconds=0.0, can_evaluate=False)
+            message = None
+            rests = True
+        else:
+            done, message = await self._train(number, rests=rests, restart=restart)
+        if not exchange.ends_turn:
+            self._evaluator.skip()
+        else:
+            # A cut-off peer repeats the same round number. Add the repeats, so that evaluations
+            # still become due.
+            self._evaluator.begin(
+                number + self._counter.repeats,
+                done,
+                span=exchange.turn.span,
+                has_unmixed_model=exchange.leg is None,
+            )
+
+        self._partners = exchange.joint_partners or self._counter.partners()
+        trained = Trained(
+            round=number,
+            message=message,
+            local_s=done.seconds,
+            is_cut_off=not self._counter.counts(self._partners),
+            is_run_over=is_run_over,
+            is_idle=not done.has_change,
+            damping=done.damping,
+            judged=self._evaluator.whom_to_judge(exchange.joint_partners),
+        )
+        averaged = await self._average(trained, rests=rests)
+        return done, averaged
 
     async def _train(
         self, number: int, *, rests: bool, restart: bool
@@ -174,6 +197,7 @@ class Rounds:
             sites=len(local.sizes.counted),
             effective_steps=self._paces.effective_steps(number),
             turn=turn,
+            leg=self._exchange.leg,
         )
         done, vectors = await self._work.train(command)
         self._paces.announce(number, done.steps)

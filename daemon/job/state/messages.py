@@ -25,10 +25,11 @@ from gossipd.script.model.frozen import agree
 from learner.job.damping import UNDAMPED
 from learner.job.sections.plan import (
     MAX_FIXED_ROUNDS,
+    STREAMING_SINCE,
 )
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
-from learner.slices.history import MAX_MEMBERS, OUTSIDE, Count, Name, Status
+from learner.slices.history import MAX_MEMBERS, OUTSIDE, Count, Name, Seconds, Status
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
 from overlay.wire.codec import Codec, Packed, since
 
@@ -322,6 +323,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
       turn. Members wait for each other, so the sender's turn includes the time of the slowest one.
       A member that claims to be much slower is not believed (`learner.job.member_state`).
     - `wants_whole`: whether one of the sender's partners has blocked another.
+    - `latency_s`: what an exchange would take without any bytes; None if the sender cannot stream.
     """
 
     run: str
@@ -344,6 +346,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     max_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
     min_rate: Annotated[float, msgspec.Meta(ge=0)] = 0.0
     wants_whole: bool = False
+    latency_s: Annotated[Seconds | None, since(STREAMING_SINCE)] = None
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)

@@ -552,9 +552,9 @@ class GradientCorrection:
         for piece, total, steps in sums:
             if flat is not None:
                 torch.div(total, max(1, steps), out=piece.place_in(flat))
-        for slot, piece in slots:
+        for piece in wanted:
             # The script has replaced this parameter during the turn, so it has no sum.
-            if slot is None and flat is not None:
+            if id(piece.tensor) not in self._slots and flat is not None:
                 piece.place_in(flat).zero_()
         return True
 

@@ -218,7 +218,7 @@ class Handover:
         if self.leg is not None:
             assert isinstance(self._correction, GradientCorrection)
             areas = self._streamed.areas
-            return self._correction.write_part(self.leg.weights, areas and areas.gradient)
+            return self._correction.write_part(self.leg.weights, areas.gradient if areas else None)
         segments = attachment.segments
         return self._correction.write_mean(segments.gradient if segments else None)
 
@@ -291,7 +291,7 @@ class Handover:
         for part in arrived:
             correction.take_result(part, shared)
         if turn.leg.corrected[0] < turn.leg.corrected[1]:
-            correction.correct_part(turn.leg.corrected, areas and areas.correction)
+            correction.correct_part(turn.leg.corrected, areas.correction if areas else None)
 
     def end_correction(self) -> None:
         """Drop the sum of the turn's gradients, and correct no gradient until the next turn."""

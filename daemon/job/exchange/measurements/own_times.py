@@ -28,6 +28,7 @@ class OwnTimes:
         self._speeds: deque[float] = deque(maxlen=KEPT)
         self.turn_began = 0.0
         self.follows_plan = False  # whether the learner can take turns with a span and an overlap
+        self.can_stream = False  # whether it can take them in legs
 
     @property
     def speed(self) -> float:
@@ -42,10 +43,11 @@ class OwnTimes:
         """Record a sliced exchange, in which no member has sent fewer than `bits`."""
         self._speeds.append(bits / max(waited_s, SHORTEST_S))
 
-    def on_steps(self, done: LocalDone, span: int) -> None:
+    def on_steps(self, done: LocalDone, span: float) -> None:
         """Record the steps of a turn with `span` rounds. Forget them all if the script has
         ended."""
         self.follows_plan = done.follows_plan
+        self.can_stream = done.can_stream
         if done.steps:
             self._steps_s.append((done.step_s * done.steps or done.seconds) / span)
         elif done.ended:

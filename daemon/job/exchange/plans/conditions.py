@@ -97,6 +97,7 @@ class ConditionsExchange:
             max_s=witness.max_s,
             min_rate=witness.min_rate,
             wants_whole=self._partners.is_any_blocked(),
+            latency_s=self._sliced.latency_s(),
         )
         self._informed.clear()
         self.send(overlay.links)

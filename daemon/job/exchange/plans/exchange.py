@@ -47,6 +47,7 @@ from learner.job.group_plan import Decision
 from learner.job.member_state import disbelieved
 from learner.job.planning import MIN_MESSAGE_BYTES
 from learner.job.plans import Turn, has_joint_model, workload_of
+from learner.job.streaming import Leg
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
     Encode,
@@ -148,6 +149,18 @@ class PlannedExchange(Exchange):
     def follows_history(self) -> bool:
         return self._sliced.follows_history
 
+    @property
+    def leg(self) -> Leg | None:
+        return self._sliced.leg
+
+    @property
+    def ends_turn(self) -> bool:
+        return self._sliced.ends_turn
+
+    @property
+    def is_within_turn(self) -> bool:
+        return self._sliced.is_within_turn
+
     def doubts(self, peer: str) -> bool:
         return self._planner.doubts(peer)
 
@@ -226,6 +239,11 @@ class PlannedExchange(Exchange):
         self.epoch = self._gossip.epoch
         return have_peers_changed
 
+    async def before_leg(self, number: int) -> None:
+        self._measured = _Measured()
+        await self._sliced.before_leg(number)
+        self._planner.follow(number, self._sliced.turn)
+
     async def _begin_turn(self, number: int) -> None:
         planner = self._planner
         # A tiny message is never compressed, but a round still waits for its sender's slow line.
@@ -272,7 +290,8 @@ class PlannedExchange(Exchange):
         planner = self._planner
         if not planner.turn.is_planned:
             return message
-        self._times.on_steps(done, planner.turn.span)
+        rounds = done.steps / self._job.training.local_steps if self.leg else planner.turn.span
+        self._times.on_steps(done, rounds)
         way = Slices() if self._sliced.is_in_use else await self._choose_way(done)
         if isinstance(way, Slices):
             planner.on_contributed(way, completed=self._local.progress.position.round)

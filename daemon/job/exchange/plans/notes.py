@@ -116,6 +116,7 @@ def state_in(note: Conditions, members: Collection[str]) -> MemberState:
         note.wants_whole,
         bool(note.unlinked),
         Witness(note.max_s, note.min_rate),
+        note.latency_s,
     )
 
 

@@ -1,8 +1,8 @@
 """Exchanges models in slices, within a history that keeps one joint model (`learner.slices`).
 
-A turn ends when the machine commits an entry. A turn that replays an entry has no steps, and
-leaves out `encode`. No message leaves from here: `encode` gives the machine the changes, and the
-partners fetch them through `transfers`.
+A turn, or a leg of it, ends when the machine commits an entry. One that replays an entry has no
+steps, and leaves out `encode`. No message leaves from here: `encode` gives the machine the changes,
+and the partners fetch them through `transfers`.
 
 `daemon.job.exchange.plans` chooses this way. A peer without a history calls `follow` with its own
 turn. It then gets a history in `encode`, or reports a turn of gossip to `on_mixed`.
@@ -20,6 +20,7 @@ import trio
 from daemon.job.exchange.gossip.gathering import Gathering as GossipGathering
 from daemon.job.exchange.inbox import STREAM, Gathered, GatheredEntry
 from daemon.job.exchange.interface import Averaged, Exchange, Setup, Trained
+from daemon.job.exchange.measurements.entry_times import EntryTimes
 from daemon.job.exchange.measurements.line_rates import LineRates
 from daemon.job.exchange.measurements.own_times import OwnTimes
 from daemon.job.exchange.measurements.troubles import Troubles
@@ -32,6 +33,7 @@ from gossipd.api.metrics import ExchangePlan
 from learner.job.forms import MixingRow
 from learner.job.plans import UNPLANNED, Turn
 from learner.job.sections.plan import MAX_BITS
+from learner.job.streaming import Leg
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import LocalDone
 from learner.protocol.slices import FoundHistory, JointStateMoved
@@ -81,7 +83,30 @@ class SlicedExchange(Exchange):
         self._driver = Driver(setup, terms, waits, rates)
         self._worker = Worker(setup, self._driver, rates, times, wants_whole=wants_whole)
         self._id_of = self._driver.transfers.id_of
+        self._terms = terms
+        self._entry_times = EntryTimes(setup.local.overlay, times)
         self._turn = UNPLANNED
+        self._leg: Leg | None = None
+
+    @property
+    def leg(self) -> Leg | None:
+        return self._leg
+
+    @property
+    def ends_turn(self) -> bool:
+        exchange = self._driver.machine.exchange
+        return exchange is None or exchange.head.ends_turn
+
+    @property
+    def is_within_turn(self) -> bool:
+        exchange = self._driver.machine.exchange
+        stream = None if exchange is None else exchange.head.stream
+        return stream is not None and stream.position > 0
+
+    def latency_s(self) -> float | None:
+        """As in `Report`."""
+        can_stream = self._terms.can_stream and self._times.can_stream
+        return self._entry_times.latency_s() if can_stream and self._driver.may_stream else None
 
     @property
     def turn(self) -> Turn:
@@ -191,21 +216,26 @@ class SlicedExchange(Exchange):
 
     async def before_training(self, number: int) -> bool:
         """Begin the next turn of this peer's history, if it has one."""
+        # No announcement tells the neighbours the round of an entry, nor that of the last one.
+        if self._driver.machine.head is not None:
+            self._local.send_state()
+        await self.before_leg(number)
+        return False
+
+    async def before_leg(self, number: int) -> None:
         driver = self._driver
         self._turn = UNPLANNED
+        self._leg = None
         self._worker.measured = Measured()
-        # No announcement tells the neighbours the round of an entry, nor that of the last one.
-        if driver.machine.head is not None:
-            self._local.send_state()
         if (exchange := driver.machine.exchange) is None:
-            return False
+            return
         self._turn = exchange.head.turn
+        self._leg = commands.leg_of(exchange.head, self._setup.job)
         driver.observe()
         driver.handle(events.Begin())
         await self._worker.until(lambda: driver.work is not None)
         if isinstance(driver.work, events.Train):
             driver.work = None
-        return False
 
     def follow(self, turn: Turn) -> None:
         """Outside a history, take a turn that was planned otherwise."""
@@ -232,9 +262,7 @@ class SlicedExchange(Exchange):
         driver.observe()
         digest = done.reference_digest
         driver.handle(
-            events.Trained(
-                report, bool(done.steps), done.round, first_head, digest, self._turn.span
-            )
+            events.Trained(report, done.has_change, done.round, first_head, digest, self._turn.span)
         )
         await self._worker.until(
             lambda: self._is_turn_over() or isinstance(driver.machine.phase, Gathering)
@@ -252,6 +280,7 @@ class SlicedExchange(Exchange):
             wants_whole=self._wants_whole(),
             lacks_link=bool(self._driver.unlinked),
             speed=self._times.speed,
+            latency_s=self.latency_s(),
         )
 
     @asynccontextmanager
@@ -313,17 +342,21 @@ class SlicedExchange(Exchange):
         driver.handle(
             commands.applied_event(entry.head, state=mixed.reference_digest, rejected=rejected)
         )
-        if has_steps:
-            self._times.on_work(measured.work_s + mixed.seconds, is_compressed=True)
-        # A first exchange also waits for downloads, and a disturbed one for missing members.
         head = entry.head
+        if has_steps:
+            self._entry_times.add_work(head, measured.work_s + mixed.seconds)
+        # A first exchange also waits for downloads, and a disturbed one for missing members.
         has_all = len(entry.results) == len(head.reducers) and entry.contributors == [*head.members]
-        if has_steps and has_all and not head.is_first:
-            bits = min(member.bits for member in head.members.values())
-            self._times.on_sliced(bits=bits, waited_s=measured.waited_s)
-            if bits == MAX_BITS and not self._setup.job.plan.is_fixed:
-                self._setup.nursery.start_soon(self._rates.doubt, self.joint_partners)
-        self._times.on_turn(trio.current_time() - measured.began, smallest_bytes=0)
+        bits = min((member.bits for member in head.members.values()), default=0.0)
+        is_typical = has_steps and has_all and not head.is_first
+        if is_typical:
+            self._entry_times.add_wait(head, bits=bits, waited_s=measured.waited_s)
+        if self.is_within_turn:
+            return
+        self._entry_times.end_turn()
+        self._times.on_turn(trio.current_time() - self._times.turn_began, smallest_bytes=0)
+        if is_typical and bits == MAX_BITS and not self._setup.job.plan.is_fixed:
+            self._setup.nursery.start_soon(self._rates.doubt, self.joint_partners)
 
     def _on_mixed_outside(self, trained: Trained, averaged: Averaged) -> None:
         """Count a turn without an entry, so that a later history knows this model's training."""
@@ -384,6 +417,8 @@ class SlicedExchange(Exchange):
             "overlap": head.turn.overlap,
             "slowest": self._id_of(head.slowest) or None,
         }
+        if head.stream is not None:
+            plan["fragments"] = head.stream.fragments
         gathered = Gathered(
             row=MixingRow(own_share, weights),
             partners=tuple(map(self._id_of, partners)),

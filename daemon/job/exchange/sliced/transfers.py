@@ -32,6 +32,7 @@ from daemon.job.processes.learner_process import LearnerDied, LearnerFailed, run
 from daemon.job.state import waiting
 from daemon.job.state.trust import LAYOUT, SIZE
 from learner.job.plans import max_span
+from learner.job.sections.plan import STREAMING_SINCE
 from learner.protocol.channel import Buffer
 from learner.protocol.slices import GiveJointState, JointStateMoved
 from learner.slices import codec, events
@@ -44,6 +45,8 @@ from learner.slices.history import (
     Result,
     ResultHeader,
     digest_of,
+    encode,
+    fragments_in,
 )
 from learner.slices.machine import Machine
 from learner.slices.succession import Terms
@@ -185,7 +188,11 @@ class Transfers:
             1 <= head.turn.span <= max_span(job) and 0 <= head.turn.overlap <= job.plan.overlap
         )
         is_in_run = head.is_open and head.next_round <= job.training.rounds
-        if not (has_slices and has_parts and has_turn and is_in_run):
+        has_stream = head.stream is None or (
+            self._terms.can_stream
+            and head.stream.drains == (head.next_round == job.training.rounds)
+        )
+        if not (has_slices and has_parts and has_turn and has_stream and is_in_run):
             raise ValueError("it has an impossible plan")
         if len(payload):  # founders with one state only agree on its head
             log.info("taking the joint state of round %d from %s", head.round, fetch.peer)
@@ -248,7 +255,7 @@ class Transfers:
 
     def _signed_words(self, header: ResultHeader, digest: str, number: int) -> Sequence[object]:
         unsigned = msgspec.structs.replace(header, signature=b"")
-        return self._setup.run, digest, number, msgspec.msgpack.encode(unsigned)
+        return self._setup.run, digest, number, encode(unsigned)
 
     def on_changed(self) -> None:
         """The machine may have a blob for which a request waits."""
@@ -284,10 +291,16 @@ class Transfers:
                 result = machine.result(digest, int(number))
                 return None if result is None else self._blob_of(result)
             case [kind, digest] if kind == STATE:
-                if (head := machine.head_to_give) is None:
+                if (head := machine.head_to_give) is None or not self._can_read(name, head):
                     return None
                 return await self._state(head, has_state=JointState.is_known(head, digest))
         raise FetchFailed(f"there is no stream {' '.join(words)[:20]!r}")
+
+    def _can_read(self, name: str, head: Head) -> bool:
+        """A neighbour with protocol 25 waits until the history no longer streams."""
+        is_streamed = head.stream is not None or len(fragments_in(head.state)) > 1
+        version = self._local.overlay.version_of(self.id_of(name))
+        return version >= STREAMING_SINCE or not is_streamed
 
     def _blob_of(self, result: Result) -> Blob:
         if self._last_served is None or self._last_served[0] is not result:

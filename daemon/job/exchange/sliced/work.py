@@ -180,7 +180,7 @@ class Worker:
             report = change.header.report
             if name == self._driver.me:
                 report = replace_fields(report, wants_whole=self._wants_whole())
-            elif max(report.steps_s, report.work_s, report.whole_work_s) > max_s:
-                report = replace_fields(report, steps_s=0.0, work_s=0.0, whole_work_s=0.0)
+            elif report.longest_s > max_s:
+                report = report.without_times()
             checked[name] = Change(replace_fields(change.header, report=report), change.payload)
         return checked
