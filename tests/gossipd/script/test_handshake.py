@@ -37,6 +37,7 @@ HELLO = {
     "run_finished": False,
     "optimizer": {"lr": "0.1"},
     "plans": True,
+    "streams": True,
     "best": "+accuracy",
     "constants": ["order int64 0a 0a 0 0"],
 }

@@ -35,7 +35,7 @@ def of_reducers(peers, name):
     remainder = torch.zeros(WEIGHTS)
     for peer in peers._peers:
         blocks = list(peer.exchange.joint.arithmetic.blocks)
-        for index, values in getattr(peer.exchange.sliced._reducer, name).items():
+        for index, values in getattr(peer.exchange.sliced._whole._reducer, name).items():
             remainder[blocks[index].part] += torch.from_numpy(values)
     return remainder
 

@@ -95,8 +95,8 @@ def test_a_skipped_slice_stays_as_it_was_at_all_members(members):
         assert not members.move(member)[:half].any()
         assert members.move(member).equal(members.move(0))
         torch.testing.assert_close(members.remainder(member)[:half], members.steps[member, :half])
-    assert not members.exchanges[0].sliced._reducer._of_changes
-    assert members.exchanges[1].sliced._reducer._of_changes
+    assert not members.exchanges[0].sliced._whole._reducer._of_changes
+    assert members.exchanges[1].sliced._whole._reducer._of_changes
 
 
 def changed(payload, **fields):

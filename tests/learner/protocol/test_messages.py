@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from gossipd.messages import Message, Remedy
 from learner.job.forms import Form
 from learner.job.plans import Turn
+from learner.job.streaming import Fragment, Leg
 from learner.protocol import means, messages, sums
 from learner.protocol.records import Difference, NearTotal
 from learner.protocol.rounds import Contribution
@@ -58,6 +59,8 @@ BY_TYPE[tuple[Difference | None, ...]] = st.lists(st.none() | instances(Differen
 BY_TYPE[messages.Scores | None] = st.none() | instances(messages.Scores)
 BY_TYPE[tuple[sums.Term, ...]] = st.lists(instances(sums.Term), max_size=3).map(tuple)
 BY_TYPE[Turn] = instances(Turn)
+BY_TYPE[Fragment] = instances(Fragment)
+BY_TYPE[Leg | None] = st.none() | instances(Leg)
 BY_TYPE[EntryLayout | None] = st.none() | instances(EntryLayout)
 BY_TYPE[Form] = st.one_of(
     [st.builds(form, *[TEXT for _ in form.__struct_fields__]) for form in typing.get_args(Form)]

@@ -15,10 +15,10 @@ from tests.learner.slices.world import (
 HEALED_WITHIN_S = 3 * (TURN_S + EXCHANGE_S) + STATE_S
 
 
-def check(owners, seeds, world_of=world_of):
+def check(owners, seeds, world_of=world_of, *, fragments=None):
     for seed in seeds:
         print(f"{owners} owners, seed {seed}")
-        assert world_of(owners, seed).check() <= HEALED_WITHIN_S
+        assert world_of(owners, seed, fragments).check() <= HEALED_WITHIN_S
 
 
 @pytest.mark.quick
@@ -29,22 +29,22 @@ def test_a_few_histories_heal(owners, count):
 
 @pytest.mark.quick
 def test_a_member_that_returns_to_a_head_does_not_encode_for_it_again():
-    check(3, [1334])
+    check(3, [1334], fragments=1)
 
 
 @pytest.mark.quick
 def test_a_new_history_ends_beside_an_owner_that_is_far_ahead_without_one():
-    check(4, [536206283145])
+    check(4, [536206283145], fragments=1)
 
 
 @pytest.mark.quick
 def test_a_member_that_changes_its_history_twice_in_a_turn_is_not_counted_without_steps():
-    check(3, [881667911196])
+    check(3, [881667911196], fragments=1)
 
 
 @pytest.mark.quick
 def test_a_history_without_reducers_does_not_end_during_a_download():
-    check(3, [5000512])
+    check(3, [5000512], fragments=1)
 
 
 @pytest.mark.gate
@@ -62,7 +62,7 @@ def test_2000_drawn_histories_heal(owners, count):
 @pytest.mark.quick
 @pytest.mark.parametrize(("owners", "seed"), [(3, 21), (3, 29), (5, 6), (5, 10), (5, 17)])
 def test_a_majority_that_has_restarted_keeps_its_model_when_a_minority_returns(owners, seed):
-    check(owners, [seed], interrupted_world_of)
+    check(owners, [seed], interrupted_world_of, fragments=1)
 
 
 @pytest.mark.gate

@@ -1,7 +1,8 @@
 """A seeded world of machines, with symbolic payloads. Faults overlap, and hit any member.
 
 A *turn* is `(owner, its number)`. A model is the turns that it holds of each part. The world keeps
-its own log of which changes have reached each reducer.
+its own log of which changes have reached each reducer. If the model is streamed, a leg counts as a
+turn, and the model has all parts once for each fragment.
 """
 
 import heapq
@@ -25,6 +26,7 @@ EXCHANGE_S = 2.0  # of a healthy one
 STATE_S = 12.0  # the download of a joint state
 PATIENCE_S = 15.0
 TICK_S = 1.0
+FRAGMENTS = (1, 1, 1, 3, 4, 8)  # a world draws one of these
 FAULTS = ("down", "flap", "split", "pause", "restart", "death", "join", "refusal")
 # These hit all owners together.
 INTERRUPTIONS = (
@@ -173,7 +175,9 @@ class Owner:
         getattr(self, f"on_{type(work).__name__.lower()}")(work)
 
     def on_train(self, work):
-        self.later(TURN_S * self.world.random.uniform(0.9, 1.1), self.end_turn)
+        exchange = self.machine.exchange
+        legs = exchange.head.fragment.count if exchange else 1
+        self.later(TURN_S / legs * self.world.random.uniform(0.9, 1.1), self.end_turn)
 
     def end_turn(self):
         world = self.world
@@ -181,7 +185,7 @@ class Owner:
         self.remainder = [(*turns, turn) for turns in self.remainder]
         world.unsettled[turn] = self
         round = self.model.round + 1
-        report = Report(wants_whole=bool(self.gone_on()))
+        report = Report(follows_plan=True, wants_whole=bool(self.gone_on()), latency_s=0.0)
         trained = events.Trained(report, True, round, state=self.model.digest)
         if not isinstance(self.machine.phase, Outside):
             return self.handle(trained)
@@ -196,13 +200,17 @@ class Owner:
             return self.on_left(None)
         founders = frozenset([self.name, *equals])
         states = {
-            name: MemberState(round, 0, "", 0, False, {}, False, partners=founders - {name})
+            name: MemberState(
+                round, 0, "", 0, True, {}, False, partners=founders - {name}, latency_s=0.0
+            )
             for name in founders
         }
         training = self.model.training
         head = first_head(world.terms, states, me=self.name, turn=Turn(), training=training)
         head = founded(head, state=self.model.digest)
-        return self.handle(events.Trained(Report(), True, round, head))
+        return self.handle(
+            events.Trained(Report(follows_plan=True, latency_s=0.0), True, round, head)
+        )
 
     def on_encode(self, work):
         assert not self.sent, "a second change for one head"
@@ -214,7 +222,8 @@ class Owner:
             self.forget_turns(kept=())
         self.world.encoded[self.name, work.head.digest] = self
         slices = [{} for _ in work.head.reducers]
-        for part, number in enumerate(work.head.parts):
+        first = work.head.fragment.number * len(work.head.parts)
+        for part, number in enumerate(work.head.parts, first):
             slices[number][part] = self.remainder[part]
         self.handle(events.Encoded(tuple(map(Payload, slices))))
 
@@ -237,6 +246,7 @@ class Owner:
         world = self.world
         entry = work.entry
         assert entry.head.state == self.model.digest
+        assert entry.head.fragment.count == world.fragments
         parts = list(self.model.parts)
         counted = entry.slices_counting(self.name) if self.sent else ()
         changes = self.model.changes
@@ -299,9 +309,10 @@ class Owner:
 class World:
     """A broken link loses what is under way. Its ends notice that at different times."""
 
-    def __init__(self, owners, seed):
+    def __init__(self, owners, seed, fragments=None):
         self.random = random.Random(seed)
-        self.terms = terms_of(owners)
+        self.fragments = fragments or random.Random(f"fragments {seed}").choice(FRAGMENTS)
+        self.terms = terms_of(owners, bits=3.0, fragments=self.fragments)
         self.names = [f"{number:02}" for number in range(owners)]
         self.pairs = list(combinations(self.names, 2))
         self.delays = {pair: self.random.uniform(0.01, 0.15) for pair in self.pairs}
@@ -373,7 +384,8 @@ class World:
         self.over_link(
             fetch.peer,
             owner.name,
-            (STATE_S if is_state else EXCHANGE_S / 2) * self.random.uniform(0.5, 1),
+            (STATE_S if is_state else EXCHANGE_S / 2 / self.fragments)
+            * self.random.uniform(0.5, 1),
             lambda: self.end_fetch(owner, fetch, number, events.Arrived(fetch, item)),
             lambda: self.end_fetch(owner, fetch, number, events.Failed(fetch)),
         )
@@ -414,7 +426,7 @@ class World:
 
     def start(self, name):
         if name not in self.owners:
-            first = Model(((),) * self.terms.part_count)
+            first = Model(((),) * self.terms.part_count * self.fragments)
             owner = self.owners[name] = Owner(self, name, self.saved.get(name, first))
             self.rewire()
             owner.tick(again=True)
@@ -552,15 +564,15 @@ class World:
         return max(lacking, default=0.0) - self.calm_at
 
 
-def world_of(owners, seed):
-    world = World(owners, seed)
+def world_of(owners, seed, fragments=None):
+    world = World(owners, seed, fragments)
     world.add_faults(world.random.choices(FAULTS, k=world.random.randint(1, 6)))
     return world
 
 
-def interrupted_world_of(owners, seed):
+def interrupted_world_of(owners, seed, fragments=None):
     """The seed's number chooses the first interruption."""
-    world = World(owners, seed)
+    world = World(owners, seed, fragments)
     later = world.random.choices(INTERRUPTIONS, k=world.random.randint(0, 2))
     world.add_interruptions([INTERRUPTIONS[seed % len(INTERRUPTIONS)], *later])
     return world
