@@ -12,9 +12,10 @@ from typing import Any
 
 from gossipd.client import Target, laboratory_folder, locate
 from gossipd.exports.hugging_face import describe_to
-from gossipd.peer import Peer
+from gossipd.peer import GRAPH_REMEDY, Peer
 from gossipd.script.correction.correctable import why_not_corrected
 from gossipd.script.correction.gradients import WholeTurnCorrection
+from gossipd.script.hooks.compiler import has_own_cuda_graph
 from gossipd.script.hooks.optimizers import MOMENTUM_KEYS, Optimizers
 from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.laboratory.attachment import Laboratory
@@ -58,6 +59,11 @@ from gossipd.script.transport.handshake import Hello, to_properties
 PERSONAL = (
     "these tensors are personal: {}. They are stored with the run, at this peer only. To export"
     " them too: gossipctl model export --personal FILE"
+)
+CAPTURED_EARLIER = (
+    "this optimizer is capturable, and the script has a CUDA graph. gossipd cannot see the steps in"
+    f" a graph's replays, so nothing would be exchanged. {GRAPH_REMEDY}. If the graph has only the"
+    " forward and backward passes, make the optimizer without capturable=True"
 )
 
 
@@ -153,6 +159,8 @@ def attach(
     if alone or is_alone():
         return _peer_without_daemon(trained, ranks, optimizers, steps, evaluate, best)
 
+    if optimizers is not None and optimizers.may_be_captured and has_own_cuda_graph():
+        raise Refused(CAPTURED_EARLIER)
     if ranks.is_first and (personal_names := trained.personal_in_model()):
         say(PERSONAL.format(short_list(personal_names)))
     # `request` asks the daemon for the script's run. If the run is new, `fitter` fits its template.

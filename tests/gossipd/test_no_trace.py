@@ -228,3 +228,25 @@ def test_a_counted_step_in_a_cuda_graph_is_refused(learner, training, monkeypatc
     thread = training(train)
     run_job(learner, algorithm="scaffold")
     thread.ended()
+
+
+@pytest.mark.parametrize("capturable", [True, False])
+@pytest.mark.parametrize("has_graph", [True, False])
+def test_an_optimizer_that_was_captured_before_attach_is_refused(
+    monkeypatch, tmp_path, capturable, has_graph
+):
+    class Graph:
+        pass
+
+    model = nn.Linear(3, 1)
+    optimizer = torch.optim.Adam(model.parameters())
+    take_step(model, optimizer)
+    optimizer.param_groups[0]["capturable"] = capturable  # such a step needs a GPU
+    monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
+    monkeypatch.setattr(torch.cuda, "CUDAGraph", Graph)
+    monkeypatch.delitem(sys.modules, "torch._inductor.cudagraph_trees", raising=False)
+    model.graph = Graph() if has_graph else None
+    is_refused = capturable and has_graph
+    with pytest.raises(gossipd.Refused if is_refused else gossipd.NotRunning) as raised:
+        gossipd.attach(model, optimizer, data_dir=tmp_path)
+    assert ("after each replay" in str(raised.value)) == is_refused

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import gc
 import sys
 import threading
 from collections import Counter
@@ -83,6 +84,18 @@ def is_capturing() -> bool:
     """Whether this thread records a CUDA graph, whose replays run no Python."""
     torch = sys.modules.get("torch")
     return bool(torch and torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
+
+
+def has_own_cuda_graph() -> bool:
+    """Whether the script has made a CUDA graph itself. False if the compiler may have made it.
+
+    PyTorch keeps no list of graphs, so this looks at all objects of the process.
+    """
+    torch = sys.modules["torch"]
+    if not torch.cuda.is_initialized() or "torch._inductor.cudagraph_trees" in sys.modules:
+        return False
+    # `isinstance` would read `__class__`, which makes lazy objects load or warn.
+    return any(issubclass(type(value), torch.cuda.CUDAGraph) for value in gc.get_objects())
 
 
 @contextlib.contextmanager
