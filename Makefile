@@ -28,7 +28,7 @@ PYTEST = PYTHONHASHSEED=$(TESTS_SEED) $(BIN)/python -m pytest $(PYTEST_ARGS)
 # Three workers fill two cores, because tests of real daemons often wait.
 WORKERS := -n 3 --dist loadgroup -rsfE
 # tests/tiers/stages.py says which cases they have.
-STAGES := $(addprefix test-,long slow chaos attacks examples benchmarks older-releases)
+STAGES := $(addprefix test-,long slow chaos attacks examples benchmarks older-releases cuda)
 HALVES := test-half-1 test-half-2
 
 .PHONY: install install-dev install-all wheel demo test test-all $(STAGES) $(HALVES) test-wine times \

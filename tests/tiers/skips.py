@@ -10,6 +10,8 @@ ALLOWED_REASONS = (
     "only Windows' paths name servers",
     "only Windows uses ACLs",
     "events of Windows' console",
+    # CI has none. `make test-cuda` runs these on a machine with one.
+    "needs a CUDA GPU",
     # A step of each release runs this.
     "see: make installer",
     # CI runs as root. Another user's `make test` runs these.

@@ -22,15 +22,23 @@ SUBJECTS = {
     "tests/examples/*": "examples",
     "tests/benchmarks/*": "benchmarks",
 }
-STAGES = ("quick", "long", "slow", *dict.fromkeys(SUBJECTS.values()), "older-releases", "wine")
+# The stages for all cases in these folders.
+FOLDERS = {"tests/windows/": "wine", "tests/cuda/": "cuda"}
+STAGES = (
+    *("quick", "long", "slow"),
+    *dict.fromkeys(SUBJECTS.values()),
+    "older-releases",
+    *FOLDERS.values(),
+)
 
 
 def stage_of(item, seconds):
     """Return a case's stage. `seconds` is 0 if it is quick, or has not been timed."""
     file = item.nodeid.partition("::")[0]
     parameters = item.name.partition("[")[2]
-    if file.startswith("tests/windows/"):
-        return "wine"
+    for folder, stage in FOLDERS.items():
+        if file.startswith(folder):
+            return stage
     # This comes before the markers, so that a pinned test has only the last release in the gate.
     # A case of tests/releases may look quick because the case before it has run the release.
     is_older = any(commit in parameters for commit in COMMITS[:-1])
