@@ -1,4 +1,4 @@
-"""Copies a dictionary of arrays of numpy, JAX, MLX or another framework to the vector, and back.
+"""Copies a dictionary of arrays of numpy, JAX, CuPy or another framework to the vector, and back.
 
 Arrays of some frameworks cannot be changed in place. So the script and gossipd share the
 dictionary: `Peer.step` reads the current arrays from it, and puts new arrays into it.
@@ -7,6 +7,7 @@ dictionary: `Peer.step` reads the current arrays from it, and puts new arrays in
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Container, Iterator, MutableMapping
 from typing import Any
 
@@ -34,7 +35,7 @@ class Arrays:
                     " of arrays without further levels"
                 )
             # numpy does not know bfloat16, and reports its kind as "V".
-            if np.asarray(value).dtype.kind not in "fV":
+            if as_numpy(value).dtype.kind not in "fV":
                 raise Refused(f"{name} is {dtype}; only floating-point arrays can be averaged")
         self._arrays = arrays
         self.parameters = [(name, np.shape(arrays[name])) for name in self._names]
@@ -47,7 +48,7 @@ class Arrays:
         is_changed = False
         for name, part in self._parts(out):
             before = part if is_changed else part.copy()  # after one change, no copy is needed
-            values = np.asarray(self._arrays[name])
+            values = as_numpy(self._arrays[name])
             if is_loaded and values.itemsize < 4:
                 values = _with_remainders(values, part)
             part[...] = values
@@ -65,7 +66,7 @@ class Arrays:
     ) -> None:
         pairs = zip(self._parts(source, ranges), self._parts(sent, ranges), strict=True)
         for (name, new), (_, old) in pairs:
-            values = np.asarray(self._arrays[name])
+            values = as_numpy(self._arrays[name])
             if values.itemsize < 4:  # the remainders stay in the vector
                 change = _rounded(new, values) - _rounded(old, values)
             else:
@@ -74,19 +75,19 @@ class Arrays:
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
         names = self._names if parameters else []
-        return all(bool(np.isfinite(np.asarray(self._arrays[name])).all()) for name in names)
+        return all(bool(np.isfinite(as_numpy(self._arrays[name])).all()) for name in names)
 
     def distance(self, source: memoryview | None) -> float:
         with np.errstate(over="ignore", invalid="ignore"):
             distances = [
-                float(np.linalg.norm(np.asarray(self._arrays[name], np.float32) - part))
+                float(np.linalg.norm(np.asarray(as_numpy(self._arrays[name]), np.float32) - part))
                 for name, part in self._parts(source)
             ]
         return math.hypot(*distances)
 
     def sample(self) -> list[float]:
         largest = max(self._names, key=lambda name: int(np.size(self._arrays[name])))
-        return [float(value) for value in np.ravel(np.asarray(self._arrays[largest]))[:64]]
+        return [float(value) for value in np.ravel(as_numpy(self._arrays[largest]))[:64]]
 
     def _parts(
         self, vector: memoryview | None, ranges: Ranges | None = None
@@ -106,11 +107,27 @@ class Arrays:
             self._arrays[name] = new
 
 
+def as_numpy(array: Any) -> np.ndarray[Any, Any]:
+    """Return an array's values on the CPU. They may be the array's own memory."""
+    return np.asarray(array.get() if _is_cupy(array) else array)
+
+
+def _is_cupy(array: Any) -> bool:
+    """CuPy copies to and from the GPU only if it is asked to, and lacks the array API."""
+    cupy = sys.modules.get("cupy")
+    return cupy is not None and isinstance(array, cupy.ndarray)
+
+
 def overwritten(old: Any, value: np.ndarray[Any, Any]) -> Any:
-    """Overwrite a numpy array, and return it. For any other, return a new one of the same framework
-    and dtype."""
+    """Overwrite an array of numpy or CuPy, and return it. For any other, return a new one of the
+    same framework and dtype."""
     if isinstance(old, np.ndarray):
         old[...] = value
+        return old
+    if _is_cupy(old):
+        with old.device:
+            # Without `blocking`, the GPU could read `value` after the learner has changed it.
+            old[...] = sys.modules["cupy"].asarray(value, blocking=True)
         return old
     # The array API standard (https://data-apis.org/array-api) has __array_namespace__; arrays
     # without it are made by their own type.

@@ -110,9 +110,9 @@ def _copy_of(value: Any) -> Values | ExactCopy:
     if not is_dense(value):
         return ExactCopy.of(value)
     if not _is_tensor(value):
-        import numpy as np
+        from gossipd.script.model.arrays import as_numpy
 
-        array = np.asarray(value)
+        array = as_numpy(value)
         return Values(array.dtype.name, array.shape, bytearray(array.tobytes()))
     size_bytes = value.numel() * value.element_size()
     copy = Values(str(value.dtype).removeprefix("torch."), (*value.shape,), bytearray(size_bytes))
