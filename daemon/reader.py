@@ -60,6 +60,7 @@ from daemon.job.state.run_table import outcome_of
 from daemon.migration import KEPT, VERSION, DirectoryTooNew, open_store
 from daemon.node import Node
 from daemon.results.run_history import stored_history
+from daemon.results.run_numbers import run_id
 from daemon.results.script_runs import adopt_earlier_runs
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.database import DATABASE
@@ -179,7 +180,7 @@ def _without_download(method: Method, job: LocalJob) -> Method:
     @functools.wraps(method.handler)
     async def handler(**arguments: Any) -> Any:
         config = job.config
-        run = arguments.get("run") or job.run
+        run = await run_id(job, arguments.get("run") or job.run)
         saved = await StoredRuns(job).find(run)
         if saved is not None and saved.newest is not None and (settings := saved.job) is not None:
             evaluates = method.without_daemon is WithoutDaemon.EVALUATES

@@ -14,6 +14,7 @@ from cli.control.run_names import differing_settings
 from cli.printable import printable
 from cli.tables import moment, number, table
 from gossipd.tasks.metrics import METRICS
+from gossipd.trainers.evaluation import SPEEDS
 
 if TYPE_CHECKING:
     from gossipd.api.runs import DescribedRun, RunBest
@@ -21,6 +22,10 @@ if TYPE_CHECKING:
 TRAIN_LOSS = "train_loss"
 # gossipd computes many metrics from a script's outputs. The table has room only for these.
 MAIN_METRICS = ("auroc", "r2", "c_index")
+# The Trainers of transformers and TRL log these. They are worth a curve, but say nothing of the
+# model.
+PROGRESS = ("epoch", "grad_norm", "learning_rate", "num_tokens", "num_input_tokens_seen")
+MAX_METRICS = 4  # columns in the table of runs
 WARNING_SIGN = "*"  # after the state of a run that has warnings
 EARLIER = "~"  # before a metric whose value is from an earlier round than the last
 EARLIER_NOTE = f"{EARLIER} the script has not reported this metric for the last round"
@@ -59,11 +64,14 @@ def _table(runs: Sequence[DescribedRun]) -> str:
         columns.append(("OWNERS", [_owner_count(run) for run in runs]))
     columns.append(("TIME", [moment(run["at"]) if run["at"] else None for run in runs]))
     # This peer's own scores.
+    titles = {title for title, _ in columns}
     for name in _shown_metrics(runs):
-        columns.append((name, [_metric(run, name) for run in runs]))
+        title = f"final {name}" if name in titles else name  # a key of the config has this name
+        columns.append((title, [_metric(run, name) for run in runs]))
     if any(run.get("mean_metrics") for run in runs):
         columns.append(("MEAN OF", [_scoring_owners(run) for run in runs]))
-    for name in main_metrics({name: None for run in runs for name in run.get("mean_metrics", ())}):
+    averaged = {name: None for run in runs for name in run.get("mean_metrics", ())}
+    for name in result_names(averaged)[:MAX_METRICS]:
         means = [number(run.get("mean_metrics", {}).get(name)) for run in runs]
         columns.append((f"mean {name}", means))
     columns += _best_columns([run.get("best") for run in runs])
@@ -141,7 +149,7 @@ def owner_table(run: DescribedRun) -> str:
     """Format `gossipctl job runs RUN`: each owner's contribution, and the scores that it shares."""
     if not (owners := run.get("owners")):
         return f"run {run.get('row') or run['run']} has no record of its owners"
-    names = main_metrics({name: None for owner in owners for name in owner["metrics"]})
+    names = result_names({name: None for owner in owners for name in owner["metrics"]})
     rows: list[list[Any]] = []
     for owner in owners:
         # The share of its time that the owner has spent in training steps.
@@ -162,11 +170,35 @@ def owner_table(run: DescribedRun) -> str:
     return "\n\n".join([table(titles, rows), "\n".join(notes)])
 
 
-def _shown_metrics(runs: Sequence[DescribedRun]) -> list[str]:
+def _all_metrics(runs: Sequence[DescribedRun]) -> list[str]:
     names: dict[str, None] = {}
     for run in runs:
-        names |= dict.fromkeys(main_metrics(run["metrics"]))
-    return sorted(names, key=lambda name: name == TRAIN_LOSS)
+        names |= dict.fromkeys(result_names(run["metrics"]))
+    return list(names)
+
+
+def _shown_metrics(runs: Sequence[DescribedRun]) -> list[str]:
+    """Choose the metrics that get a column. The final model's scores go before a script's logs."""
+    scores = {
+        name
+        for run in runs
+        for owner in run.get("owners", ())
+        if owner.get("is_me")
+        for name in owner["metrics"]
+    }
+    by_rank = sorted(_all_metrics(runs), key=lambda name: (name not in scores, name != TRAIN_LOSS))
+    shown = [name for name in _all_metrics(runs) if name in by_rank[:MAX_METRICS]]
+    return sorted(shown, key=lambda name: name == TRAIN_LOSS)
+
+
+def result_names(names: Iterable[str]) -> list[str]:
+    """Select the metrics that describe the model, without a Trainer's speeds and PROGRESS."""
+    return [name for name in main_metrics(names) if not _is_of_trainer(name)]
+
+
+def _is_of_trainer(name: str) -> bool:
+    is_speed = name.startswith("eval_") and name.endswith(SPEEDS)
+    return is_speed or name.removeprefix("eval_") in PROGRESS
 
 
 def main_metrics(names: Iterable[str]) -> list[str]:
@@ -191,8 +223,11 @@ def _notes(runs: Sequence[DescribedRun]) -> list[str]:
         notes.append(printable(f"{WARNING_SIGN} run {rows}: {warning}"))
     if any(run.get("best") for run in runs):
         notes.append(BEST_NOTE)
-    if any(run.get("earlier_metrics") for run in runs):
+    shown = set(_shown_metrics(runs))
+    if any(shown.intersection(run.get("earlier_metrics", ())) for run in runs):
         notes.append(EARLIER_NOTE)
+    if further := [name for name in _all_metrics(runs) if name not in shown]:
+        notes.append(printable(f"--json also has: {', '.join(further)}"))
     incomplete = [run for run in runs if run.get("missing")]
     notes += [printable(incomplete_note(run)) for run in incomplete[-MAX_NOTES:]]
     if any(len(run.get("owners", ())) > 1 for run in runs):

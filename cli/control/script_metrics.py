@@ -6,28 +6,15 @@ They have the same names as in the table of runs (`cli.control.run_table`).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Sequence, Set
 from typing import TYPE_CHECKING
 
-from cli.control.run_table import TRAIN_LOSS, main_metrics
+from cli.control.run_table import TRAIN_LOSS, main_metrics, result_names
 from cli.tables import number
-from gossipd.trainers.evaluation import SPEEDS
 
 if TYPE_CHECKING:
     from gossipd.api.metrics import StoredRound
     from gossipd.api.runs import DescribedRun
-
-# The Trainer of transformers logs these. They are worth a curve, but say nothing of the model.
-PROGRESS = ("epoch", "grad_norm", "learning_rate")
-
-
-def result_names(names: Iterable[str]) -> list[str]:
-    """Select the metrics that describe the model, without a Trainer's speeds and PROGRESS."""
-    return [
-        name
-        for name in main_metrics(names)
-        if name not in PROGRESS and not (name.startswith("eval_") and name.endswith(SPEEDS))
-    ]
 
 
 def own_metrics(row: StoredRound) -> dict[str, float | None]:

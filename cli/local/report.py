@@ -10,8 +10,7 @@ import statistics
 from pathlib import Path
 from typing import Any
 
-from cli.control.run_table import EARLIER, EARLIER_NOTE, TRAIN_LOSS
-from cli.control.script_metrics import result_names
+from cli.control.run_table import EARLIER, EARLIER_NOTE, TRAIN_LOSS, result_names
 from cli.tables import number, percent, size, table
 from daemon.job.life import State
 from gossipd.client import USAGE, ControlError

@@ -23,8 +23,10 @@ from daemon.control.openrpc import document
 from daemon.job.local_job import LocalJob
 from daemon.job_commands import with_job
 from daemon.node import Node
+from daemon.results.run_numbers import run_id
 from daemon.version import VERSION
 from gossipd.api.node import OpenRpcDocument
+from gossipd.api.parameters import NAMES_RUN
 from gossipd.launch import has_study
 from gossipd.messages import Message
 
@@ -44,6 +46,11 @@ def declared() -> Mapping[str, Method]:
 def _import_modules(package: str) -> None:
     for module in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}."):
         importlib.import_module(module.name)
+
+
+@functools.cache
+def _takes_run(name: str) -> bool:
+    return DECLARED[name].meanings.get("run") == NAMES_RUN
 
 
 @dataclass(frozen=True, eq=False)
@@ -70,10 +77,21 @@ class MethodTable(Mapping[str, Method]):
         bound = about(unbound, {Node: self.node, LocalJob: self.job})
         if self.job.id:
             bound = self._for_added_job(bound, is_about_job=is_about_job)
-        if self.auditor is None:
-            return bound
-        has_run = is_about_job and self.job.posted
-        return self.auditor.around(bound, f"{self.job.name} {self.job.run}" if has_run else "")
+        if self.auditor is not None:
+            has_run = is_about_job and self.job.posted
+            bound = self.auditor.around(bound, f"{self.job.name} {self.job.run}" if has_run else "")
+        return self._taking_run_numbers(bound) if _takes_run(name) else bound
+
+    def _taking_run_numbers(self, bound: Method) -> Method:
+        """Wrap a method, so that it and the audit log get a run's id for its number or name."""
+
+        @functools.wraps(bound.handler)
+        async def handler(*positional: Any, **arguments: Any) -> Any:
+            if word := arguments.get("run"):
+                arguments["run"] = await run_id(self.job, word)
+            return await bound.handler(*positional, **arguments)
+
+        return replace(bound, handler=handler)
 
     def _for_added_job(self, bound: Method, *, is_about_job: bool) -> Method:
         """Wrap a method for an added job. The wrapper tells `node.application` which job the call

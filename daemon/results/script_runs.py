@@ -120,7 +120,7 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
     repeats = Counter[str]()  # how many runs so far had the same name, config and settings
     described: list[DescribedRun] = []
     previous: dict[str, Any] | None = None  # the compared values of the previous run
-    for run in runs:
+    for number, run in enumerate(runs, start=1):
         name = run.settings["experiment.run"]
         config = run.config
         settings = {key: run.settings[key] for key in differing}
@@ -131,7 +131,7 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         repeat_key = json.dumps([name, config, settings], sort_keys=True)
         repeats[repeat_key] += 1
         compared = {"run": name, **{f"config.{key}": config[key] for key in config}, **settings}
-        entry = _describe(job, run, is_current=posted.run in run.versions)
+        entry = _describe(job, run, number, is_current=posted.run in run.versions)
         entry["changes"] = [] if previous is None else _changes(previous, compared)
         entry["name"] = name
         entry["config"] = without_credentials(config, is_config=True, for_owner=True)
@@ -142,6 +142,12 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         described.append(entry)
         previous = compared
     return described
+
+
+def numbered_runs(store: Readable, posted: PostedJob) -> list[tuple[int, str, str]]:
+    """List each run's number, its name, and the id of its last version. This blocks."""
+    numbered = enumerate(_read_runs(store, posted), start=1)
+    return [(number, run.settings["experiment.run"], run.versions[-1]) for number, run in numbered]
 
 
 def names_by_version(store: JobStore) -> dict[str, tuple[int, str]]:
@@ -255,7 +261,7 @@ def _changes(before: dict[str, Any], now: dict[str, Any]) -> list[str]:
     return changes or [SAME_SETTINGS]
 
 
-def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
+def _describe(job: LocalJob, run: _Run, number: int, *, is_current: bool) -> DescribedRun:
     """Describe one run, as far as that does not depend on the other runs."""
     version = run.versions[-1]
     outcome = run.outcome
@@ -263,7 +269,7 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
     folder = checkpoint_dir(job.config.data_dir, version)
     entry: DescribedRun = {
         "run": version,
-        "number": int(version.partition("-")[0]),  # the version's number
+        "number": number,
         "at": None,
         "is_current": is_current,
         "is_finished": outcome is not None,

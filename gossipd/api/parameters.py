@@ -4,7 +4,8 @@ from typing import Annotated, Any
 
 from gossipd.api.steps import PageForm
 
-RunName = Annotated[str, "a run from model.list; '' for the current one"]
+NAMES_RUN = "a run's number, name or id, from job.runs; '' for the current one"
+RunName = Annotated[str, NAMES_RUN]  # the method gets the id (`daemon.api.methods`)
 PeerName = Annotated[str, "a member's id, the beginning of its id, its site, or its name"]
 KindPrefix = Annotated[str, "only events whose kind begins with this"]
 WantsBest = Annotated[bool, "the best model instead of the last one, if one was chosen"]

@@ -73,8 +73,10 @@ class ScriptRun(TypedDict, total=False):
 class DescribedRun(ScriptRun):
     """One run of a job at this site."""
 
-    run: Annotated[str, "its name, for the parameter `run` of other methods"]
-    number: Annotated[int, "the job's version, which is the same at all sites"]
+    run: Annotated[str, "its id, which is the same at all sites, and begins with the job's version"]
+    number: Annotated[
+        int, "as gossipctl job runs shows it: a script's `row`, or the next one; else the version"
+    ]
     at: Annotated[float | None, "when it ended or was last saved here, as Unix time; if known"]
     is_current: Annotated[bool, "whether it is the job's newest version"]
     is_finished: Annotated[bool, "whether it has reached its end at this site"]

@@ -118,7 +118,7 @@ def test_an_engineer_compares_three_runs_and_downloads_one(network, capfd):
         assert "%" in window.text("#run-3 .share")
 
         runs = {run["row"]: run for run in alice.call("job.runs")["runs"]}
-        assert runs[1]["number"] != 1
+        assert not runs[1]["run"].startswith("1-")
         page.click("#run-table button:text-is('loss')")
         assert column(window, "Run") == ["Run 1", "Run 3", "Run 2"]
         assert column(window, "lr") == ["0.1", "0.03", "0.002"]

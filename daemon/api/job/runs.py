@@ -21,6 +21,7 @@ from daemon.job.scripts.scores import SharedScores
 from daemon.job.state.notice_values import MAX_NAME_LENGTH
 from daemon.job.training.checkpoint_folders import SavedRun, delete_runs
 from daemon.node import Node
+from daemon.results.run_numbers import run_id
 from daemon.results.script_runs import (
     describe_runs,
     has_table,
@@ -60,10 +61,12 @@ async def list_runs(node: Node, job: LocalJob, /) -> DescribedRuns:
     saved = await StoredRuns(job).all_but(described)
     trained = [run for run in saved if run.metadata and run.metadata.round]
     other_runs = await node.application.describe_runs(job, trained, with_current=not script_runs)
-    ordered = sorted(
-        [*other_runs, *script_runs], key=lambda run: (run["is_current"], run["number"])
-    )
-    return {"runs": ordered[::-1]}  # the current run, and then the others from the newest
+    return {"runs": sorted([*other_runs, *script_runs], key=_age)[::-1]}
+
+
+def _age(run: DescribedRun) -> tuple[bool, int]:
+    """Order runs by the job's version, with which an id begins. The current run is the newest."""
+    return run["is_current"], int(run["run"].partition("-")[0])
 
 
 @method(
@@ -119,13 +122,14 @@ async def delete(
     node: Node,
     job: LocalJob,
     /,
-    runs: Annotated[list[str], "their names, from model.list"],
+    runs: Annotated[list[str], "their numbers, names or ids, from job.runs"],
     old: Annotated[bool, "also all runs but the current one and those of its experiment"] = False,
 ) -> DeletedRuns:
     """Permanently delete the checkpoints of runs; if one of them is refused, delete none.
     Their personal tensors, and a pretrained model that nothing else needs, are deleted with them.
     Metrics stay."""
-    chosen = {run: await StoredRuns(job).named(run) for run in runs}
+    ids = [await run_id(job, word) for word in runs]
+    chosen = {run: await StoredRuns(job).named(run) for run in ids}
     if old:
         chosen |= {saved.run: saved for saved in await _old_runs(job)}
     if job.run in chosen:

@@ -68,6 +68,11 @@ const LESSER_METRICS = [
   "sensitivity",
   "specificity",
 ];
+// What a Trainer logs about its progress and its speed. The terminal omits these too.
+const OF_TRAINER = [
+  /^(eval_)?(epoch|grad_norm|learning_rate|num_tokens|num_input_tokens_seen)$/,
+  /^eval_.*(runtime|per_second|preparation_time|compilation_time)$/,
+];
 
 /**
  * @template T
@@ -141,7 +146,7 @@ export function differingSettings(runs) {
  */
 export function mainMetrics(tables) {
   const names = [...new Set(tables.flatMap((table) => {
-    const keys = Object.keys(table);
+    const keys = Object.keys(table).filter((key) => !OF_TRAINER.some((form) => form.test(key)));
     const isComputed = keys.includes("log_loss") && keys.includes("calibration_error");
     return isComputed ? keys.filter((key) => !LESSER_METRICS.includes(key)) : keys;
   }))];

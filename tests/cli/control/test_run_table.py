@@ -148,3 +148,24 @@ def test_a_large_config_leaves_the_picture_its_ordinary_size(count, metrics):
     legend = [text.get_text() for text in figure.legends[0].texts]
     assert legend[1] == "2: nnnnnnnnnnn…nnnnnnnnnnnnn, key0=wwwwwwwww…wwwwwwwwwwww1, …"
     assert figure.get_suptitle().startswith("12 of 30 metrics") == (metrics == 30)
+
+
+def test_a_trainers_logs_leave_the_table_narrow_and_its_titles_distinct():
+    logged = {"grad_norm": 1.0, "learning_rate": 0.0, "entropy": 2.0, "num_tokens": 9e5}
+    logged |= {"mean_token_accuracy": 0.5, "epoch": 1.0, "eval_runtime": 3.0, "rank": 7.0}
+    scores = {"loss": 1.5, "rank": 7.0}
+    rows = [
+        described(
+            row,
+            config={"learning_rate": row / 10, "rank": row},
+            metrics={**logged, **scores, "train_loss": 2.0},
+            owners=[{"is_me": True, "metrics": scores}],
+            earlier_metrics={"grad_norm": 3},
+        )
+        for row in (2, 1)
+    ]
+    lines = runs.runs({"runs": rows}).splitlines()
+    assert lines[0] == (
+        "RUN  learning_rate  rank  STATE     TIME  entropy  final rank  loss  train_loss"
+    )
+    assert lines[4] == "--json also has: mean_token_accuracy"

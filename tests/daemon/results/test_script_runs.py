@@ -100,14 +100,19 @@ async def test_rows_are_consecutive_and_outlive_their_checkpoints(peers, read, m
         )  # it cannot be imported
         runs = await runs_of(a)
         assert columns(runs, "row", "number", "experiment", "name", "repeat", "config") == [
-            (1, 2, 1, "fold0", 1, {"lr": 0.1}),
-            (2, 3, 2, "fold0", 2, {"lr": 0.1}),
-            (3, 4, 3, "fold0", 1, {"lr": 0.3}),
-            (4, 5, 3, "fold1", 1, {"lr": 0.3}),
+            (1, 1, 1, "fold0", 1, {"lr": 0.1}),
+            (2, 2, 2, "fold0", 2, {"lr": 0.1}),
+            (3, 3, 3, "fold0", 1, {"lr": 0.3}),
+            (4, 4, 3, "fold1", 1, {"lr": 0.3}),
         ]
         assert runs[0]["metrics"] == {"dice": 94.0, "speed": 7.0, "train_loss": 5.5}
         assert runs[3]["metrics"] == {"dice": 92.0, "speed": 7.0, "train_loss": 7.5}
         assert [run["settings"] for run in runs[1:3]] == [{"training.rounds": n} for n in (3, 4)]
+        for word, run in (("1", runs[0]), ("fold1", runs[3])):
+            assert (await a.call("job.show", run=word))["run"] == run["run"]
+        for word, problem in (("fold0", "fits 3 runs"), ("5", "no run '5'")):
+            with pytest.raises(RpcError, match=problem):
+                await a.call("metrics.get", run=word)
         listed = (await a.call("model.list"))["runs"]
         assert sorted(columns(listed, "row", "run_name")) == columns(runs, "row", "name")
 
@@ -120,7 +125,7 @@ async def test_rows_are_consecutive_and_outlive_their_checkpoints(peers, read, m
         kept = [run | {"has_model": run["row"] > 2} for run in runs]
         assert (await call("job.runs"))["runs"][::-1] == kept
         first = runs[0]["run"]
-        assert len((await call("metrics.get", run=first))["history"]) == 3
+        assert len((await call("metrics.get", run="1"))["history"]) == 3
         assert (await call("job.show", run=first))["job"]["experiment"]["config"] == {"lr": 0.1}
 
 
@@ -137,7 +142,7 @@ async def test_a_run_that_goes_on_as_a_later_version_is_one_row(peers):
         assert columns(await runs_of(a), "state", "round", "metrics")[0] == ("replaced", 3, {})
         await train(a, job)
         other, resumed = await runs_of(a)
-        assert columns([resumed, other], "row", "number", "round") == [(1, 3, 6), (2, 2, 3)]
+        assert columns([resumed, other], "row", "number", "round") == [(1, 1, 6), (2, 2, 3)]
         assert (len(resumed["versions"]), resumed["metrics"]["dice"]) == (2, 88.0)
         history = (await a.call("metrics.get"))["history"]
         assert [row["round"] for row in history] == [1, 2, 3, 4, 5, 6]
