@@ -30,6 +30,8 @@ WARNING_SIGN = "*"  # after the state of a run that has warnings
 EARLIER = "~"  # before a metric whose value is from an earlier round than the last
 EARLIER_NOTE = f"{EARLIER} the script has not reported this metric for the last round"
 BEST_NOTE = "the best score is the owners' mean, and too good, because it has chosen the model"
+OTHER_CODE_NOTE = "OTHER CODE names the owners whose scripts differ from the leader's"
+CODE_DIGITS = 6
 MAX_NOTES = 5  # the most notes on incomplete runs
 MAX_NAMES = 5  # the most names of owners in a cell
 
@@ -57,11 +59,16 @@ def _table(runs: Sequence[DescribedRun]) -> str:
     if any(run["name"] for run in runs):
         columns.append(("NAME", [run["name"] or None for run in runs]))
     columns += differing_settings(runs).items()  # one column for each setting that differs
+    codes = [run.get("code", "")[:CODE_DIGITS] or None for run in runs]
+    if len(set(codes) - {None}) > 1:
+        columns.append(("CODE", codes))
     if any(run["repeat"] > 1 for run in runs):
         columns.append(("REPEAT", [run["repeat"] for run in runs]))
     columns.append(("STATE", [_state(run) for run in runs]))
     if any(len(run.get("owners", ())) > 1 for run in runs):
         columns.append(("OWNERS", [_owner_count(run) for run in runs]))
+    if any(map(_with_other_code, runs)):
+        columns.append(("OTHER CODE", [_with_other_code(run) for run in runs]))
     columns.append(("TIME", [moment(run["at"]) if run["at"] else None for run in runs]))
     # This peer's own scores.
     titles = {title for title, _ in columns}
@@ -114,6 +121,26 @@ def _owner_count(run: DescribedRun) -> str | None:
     return f"{len(present)} of {len(owners)}"
 
 
+def _with_other_code(run: DescribedRun) -> str | None:
+    """Name the owners whose scripts are known to differ from the leader's."""
+    owners = run.get("owners", ())
+    names = sorted(owner["name"] for owner in owners if owner.get("has_leaders_code") is False)
+    if len(names) > MAX_NAMES:
+        return f"{len(names)} of {len(owners)}"
+    return ", ".join(names) or None
+
+
+def _code_note(run: DescribedRun) -> str:
+    """Say whose scripts equal the leader's; '' if that is known of no owner."""
+    groups = {True: "the leader's code", False: "other code", None: "not compared"}
+    names: dict[bool | None, list[str]] = {}
+    for owner in run["owners"]:
+        names.setdefault(owner.get("has_leaders_code"), []).append(owner["name"])
+    if set(names) == {None}:
+        return ""
+    return "; ".join(f"{groups[key]}: {', '.join(names[key])}" for key in groups if key in names)
+
+
 def _scoring_owners(run: DescribedRun) -> str | None:
     """Say whose scores the run's means include. Means over different owners cannot be compared."""
     if not run["mean_metrics"]:
@@ -159,6 +186,8 @@ def owner_table(run: DescribedRun) -> str:
     if means := run["mean_metrics"]:
         rows.append(["mean", None, None, None, *(number(means.get(name)) for name in names)])
     notes = [f"final model: {run['model_sha256']}"]
+    if code := _code_note(run):
+        notes.append(printable(code))
     if best := run.get("best"):
         command = f"gossipctl model export --best FILE {run['row']}"
         notes.append(printable(f"best model: {best_in_words(best)}; {command}"))
@@ -223,6 +252,8 @@ def _notes(runs: Sequence[DescribedRun]) -> list[str]:
         notes.append(printable(f"{WARNING_SIGN} run {rows}: {warning}"))
     if any(run.get("best") for run in runs):
         notes.append(BEST_NOTE)
+    if any(map(_with_other_code, runs)):
+        notes.append(OTHER_CODE_NOTE)
     shown = set(_shown_metrics(runs))
     if any(shown.intersection(run.get("earlier_metrics", ())) for run in runs):
         notes.append(EARLIER_NOTE)

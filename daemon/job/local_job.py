@@ -42,6 +42,7 @@ from daemon.job.posting.spreading import JobSpreader
 from daemon.job.posting.withdrawals import Withdrawals
 from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.round.modes import exchange_of
+from daemon.job.scripts.code_check import CodeCheck
 from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.scripts.finding import RunFinder
@@ -180,6 +181,7 @@ class LocalJob:
             first or local,
             starts_script=bool(config.learner.script),
         )
+        self.code_check = CodeCheck(local, self.notices, self.board)
         self.script_waits = ScriptWaits(
             local, self.notices, self.board, is_stopped=lambda: self._supervisor.is_stopped
         )
@@ -276,6 +278,7 @@ class LocalJob:
                 nursery.start_soon(self._supervisor.supervise)
                 nursery.start_soon(self._supervisor.script.run)
                 nursery.start_soon(self.expected_script.keep)
+                nursery.start_soon(self.code_check.keep)
 
     def _trained_job(self) -> Job | None:
         is_trained = self.is_trained and not self.is_removed

@@ -27,6 +27,7 @@ from daemon.job.monitors.pace import REMEMBERED_ROUNDS
 from daemon.job.monitors.status_metrics import final_metrics, has_evaluation, newest_metrics
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.round_result import RoundResult
+from daemon.job.state.run_code import OwnerCode, read_run_code
 from daemon.job.state.run_table import (
     TABLE,
     Outcome,
@@ -58,6 +59,7 @@ QUESTION = "How well does a joint model predict the outcome?"
 OF_EARLIER_MODEL = "The script's evaluate has not seen the final model of this run."
 NOT_SAVED = "The final model of this run could not be saved here."
 REVISED = "This run went on with another revision of its algorithm: {}."
+EDITED = "The script's code was edited during this run."
 SAME_SETTINGS = "The same settings."
 # These settings say which run it is, and not how it trains.
 NOT_COMPARED = ("experiment.", "training.start")
@@ -117,7 +119,7 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
     has_revised_algorithm = _has_revised_algorithm(runs)
     # Numbers the experiments 1, 2, 3 … for the table, by their `experiment.number`.
     experiments: dict[int, int] = {}
-    repeats = Counter[str]()  # how many runs so far had the same name, config and settings
+    repeats = Counter[str]()  # how many runs so far had the same `compared` values
     described: list[DescribedRun] = []
     previous: dict[str, Any] | None = None  # the compared values of the previous run
     for number, run in enumerate(runs, start=1):
@@ -128,10 +130,12 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
             settings[REVISION] = run.revision
         if experiment := run.settings["experiment.number"]:
             experiments.setdefault(experiment, len(experiments) + 1)
-        repeat_key = json.dumps([name, config, settings], sort_keys=True)
-        repeats[repeat_key] += 1
         compared = {"run": name, **{f"config.{key}": config[key] for key in config}, **settings}
         entry = _describe(job, run, number, is_current=posted.run in run.versions)
+        if entry["code"]:
+            compared["code"] = entry["code"]
+        repeat_key = json.dumps(compared, sort_keys=True)
+        repeats[repeat_key] += 1
         entry["changes"] = [] if previous is None else _changes(previous, compared)
         entry["name"] = name
         entry["config"] = without_credentials(config, is_config=True, for_owner=True)
@@ -267,6 +271,7 @@ def _describe(job: LocalJob, run: _Run, number: int, *, is_current: bool) -> Des
     outcome = run.outcome
     left_out = run.settings["study.without"]
     folder = checkpoint_dir(job.config.data_dir, version)
+    code = read_run_code(job.local.run_table, run.versions)
     entry: DescribedRun = {
         "run": version,
         "number": number,
@@ -295,11 +300,18 @@ def _describe(job: LocalJob, run: _Run, number: int, *, is_current: bool) -> Des
         "best": _best_model(job, version),
         "mean_metrics": {},
         "algorithm_revision": run.revision,
+        "code": code.own[-1] if code.own else "",
     }
+    if len(code.own) > 1:
+        entry["warnings"].append(EDITED)
     if len(run.revisions) > 1:
         entry["warnings"].append(REVISED.format(run.revision))
     if outcome is not None:
         _add_outcome(entry, outcome, me=job.local.overlay.my_id)
+        for owner in entry["owners"]:
+            known = code.owners.get(owner["peer"], OwnerCode(""))
+            owner["code"] = known.hash
+            owner["has_leaders_code"] = known.is_leaders
         return entry
     # The run has not finished, so show its last stored round. `limit=1` gives a version's newest
     # round, and later versions overwrite earlier ones.

@@ -20,6 +20,8 @@ class RunOwner(TypedDict):
     steps_share: Annotated[float | None, "the share of its time in steps, 0 to 1; if known"]
     metrics: Annotated[dict[str, float], "the final model's scores there, if it shows them"]
     records: Annotated[int, "the held-out records behind these; 0 if unknown"]
+    code: NotRequired[Annotated[str, "its script's hash, with a key of its own; '' if unknown"]]
+    has_leaders_code: NotRequired[Annotated[bool | None, "null if that is not known"]]
 
 
 class RunBest(TypedDict):
@@ -39,12 +41,15 @@ class ScriptRun(TypedDict, total=False):
     row: Annotated[int | None, "1, 2, 3 … as runs have trained here; null if it has not yet"]
     name: Annotated[str, "as in gossipd.attach(run=…), or ''"]
     config: Annotated[dict[str, bool | int | float | str], "the values of gossipd.config"]
+    code: Annotated[str, "the keyed hash of this peer's script and its modules; '' if unknown"]
     settings: Annotated[dict[str, Any], "the job's settings that differ between the rows, by key"]
     algorithm_revision: Annotated[
         str, "with which it trained here, or unknown; also in `settings` if the rows differ in it"
     ]
     experiment: Annotated[int | None, "1, 2, 3 …, the same for all runs of one command; or null"]
-    repeat: Annotated[int, "1, and more if earlier rows have the same name, config and settings"]
+    repeat: Annotated[
+        int, "1, and more if earlier rows have the same name, config, code and settings"
+    ]
     versions: Annotated[list[str], "the `run` of each version as which it trained, oldest first"]
     state: Annotated[str, "finished, finished alone, replaced, or the current run's state"]
     round: Annotated[int, "its last round here"]

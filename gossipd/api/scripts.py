@@ -1,6 +1,6 @@
 """The result types of `script.*`, with which a script finds the run that it belongs to."""
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, Any, NotRequired, TypedDict
 
 
 class ExperimentStanding(TypedDict):
@@ -28,6 +28,14 @@ class FoundRun(ExperimentStanding):
     is_finished: Annotated[bool, "whether the run to attach to has ended"]
     job: Annotated[dict[str, Any] | None, "the job to submit, without the script's plan"]
     unallowed_keys: Annotated[list[str], "its keys that need script.allow_keys first"]
+    is_edited: NotRequired[Annotated[bool, "whether other code has begun the unfinished run"]]
+    notes: NotRequired[Annotated[list[str], "what the owner should know about a new run"]]
+
+
+class RecordedCode(TypedDict):
+    """What has become of a script's digest."""
+
+    is_recorded: Annotated[bool, "false if the run has ended, or is not the current one"]
 
 
 class AllowedKeys(TypedDict):

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from cli.local.daemons import LocalPeer, local_peer
+from tests.system.desk import Desk
 
 JOB = """
 name = "digits"
@@ -55,3 +56,13 @@ def short_drafts(monkeypatch):
     """Drafted jobs have 10 rounds in place of 100, unless the programs start cold. The plain
     study of test_study.py keeps the whole length."""
     monkeypatch.setenv("TESTS_DRAFTED_ROUNDS", "10")
+
+
+@pytest.fixture
+def desk(tmp_path_factory, monkeypatch):
+    """A leader's daemon, beside which the script lies."""
+    with ExitStack() as stack:
+        consortium = Desk(tmp_path_factory.mktemp("d"), stack, monkeypatch)
+        consortium.give_script("alice")
+        consortium.start("alice")
+        yield consortium

@@ -23,15 +23,24 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.secret_keys import store_keys
 from daemon.job.scripts.finding import Action, Answer, Request
 from daemon.job.scripts.missed_runs import why_not_shared
+from daemon.job.state.run_code import keyed_hash
 from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.final_checkpoints import is_final, make_final, why_not_final
-from gossipd.api.scripts import AllowedKeys, ExpectedScript, FetchedModel, FoundConfig, FoundRun
+from gossipd.api.scripts import (
+    AllowedKeys,
+    ExpectedScript,
+    FetchedModel,
+    FoundConfig,
+    FoundRun,
+    RecordedCode,
+)
 from gossipd.script.runs.config_values import why_no_config, why_no_text
 from learner.job.defaults import as_submitted
 from learner.job.settings import Experiment
 
 FreshAfter = Annotated[int | None, "with gossipd run --fresh: the job's version at its start"]
+CodeDigest = Annotated[str, "the SHA-256 of the script's code, which stays at this peer; or ''"]
 NOT_STORED = "the run's final model is not stored here, so the partners are asked for it"
 NOT_SHARED = (
     "{reason}. If that run has ended without this peer, it cannot get the model, because {cause}."
@@ -88,10 +97,12 @@ async def find_run(
     config: Annotated[dict[str, Any] | None, "the script's values"] = None,
     experiment: Annotated[int | None, "that of the script's last run, if it has had one"] = None,
     fresh_after: FreshAfter = None,
+    digest: CodeDigest = "",
 ) -> FoundRun:
     """For gossipd.attach: whether a script attaches to its run, submits it, or waits for it."""
     _check_name_and_config(name, config or {})
-    request = Request(name, config or {}, experiment, fresh_after)
+    code = keyed_hash(job.local.store, digest)
+    request = Request(name, config or {}, experiment, fresh_after, code)
     job.on_script_asking()  # the job no longer waits for its owner to start a script
     answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
     # A script that waits for a certain version may have missed that run.
@@ -112,7 +123,20 @@ async def find_run(
         "is_leader_starting": job.expected_script.is_starting_at_leader(),
         "job": None if complete is None else as_submitted(complete),
         "unallowed_keys": [] if complete is None else job.unallowed_keys(complete),
+        "is_edited": answer.is_edited,
+        "notes": list(answer.notes),
     }
+
+
+@method("script.record_code", audit=Audit(shows=("run",), is_repeated=True))
+async def record_code(
+    job: LocalJob, /, run: Annotated[str, "the id of the script's run"], digest: CodeDigest
+) -> RecordedCode:
+    """For gossipd.attach: record with which code this peer's script trains the current run."""
+    is_recorded = bool(digest) and run == job.run and not job.experiments.is_finished(run)
+    if is_recorded:
+        job.code_check.on_attached(run, digest)
+    return {"is_recorded": is_recorded}
 
 
 @method("script.allow_keys", errors=[Code.JOB_INVALID], audit=Audit(shows=("keys",)))

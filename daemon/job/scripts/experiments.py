@@ -1,7 +1,7 @@
 """Remembers each experiment's versions, so that a restarted script finds the runs it has done.
 
-An experiment is recognized by its config, and by those settings of its template that affect the
-training.
+An experiment is recognized by its config, by the leader's code, and by those settings of its
+template that affect the training.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import msgspec
 from daemon.job.posting.posted_job import PostedJob, digest_of
 from daemon.job.state.contribution import read_tally
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.run_code import read_run_code
 from gossipd.script.runs.config_values import Config, are_equal
 from learner.job.settings import Experiment, Job
 from learner.schema import table_without
@@ -106,15 +107,33 @@ class Experiments:
         """List the experiments with their numbers."""
         return sorted(self._known.items(), key=lambda item: item[0], reverse=True)
 
-    def led_before(self, config: Config, template: Job, *, after: int) -> int:
-        """Return the number of the newest experiment that this peer has led with this config and
-        template, or 0. Numbers up to `after` are ignored, because a fresh start was asked for then.
+    def led_before(self, config: Config, template: Job, *, after: int) -> list[int]:
+        """List the experiments that this peer has led with this config and template, the newest
+        first. Numbers up to `after` are ignored, because a fresh start was asked for then.
         """
         digest = template_digest(template)
-        for number, known in self.newest_first():
-            if known.template_digest == digest and are_equal(known.config, config):
-                return number if number > after else 0
-        return 0
+        return [
+            number
+            for number, known in self.newest_first()
+            if known.template_digest == digest and are_equal(known.config, config)
+            if number > after
+        ]
+
+    def all_versions(self, number: int) -> list[str]:
+        """Return the ids of the versions of all runs of an experiment, the oldest first."""
+        versions = [version for run in self._known[number].versions.values() for version in run]
+        return sorted(versions, key=lambda version: int(version.partition("-")[0]))
+
+    def is_interrupted(self, number: int) -> bool:
+        """Whether an experiment has a run that has not ended here."""
+        versions = self._known[number].versions.values()
+        return not all(self.is_finished(run_versions[-1]) for run_versions in versions)
+
+    def is_edited(self, versions: list[str], code: str) -> bool:
+        """Whether this peer's script has last trained these versions with other code than that with
+        the keyed hash `code`. False if one of the two is not known."""
+        recorded = read_run_code(self._local.run_table, versions).own
+        return bool(code and recorded) and recorded[-1] != code
 
 
 def template_digest(template: Job) -> str:

@@ -20,7 +20,9 @@ Rules kept here:
 - a new run never replaces a run that another script trains here, or that the others are ending;
 - the next run of an experiment does not end a pause or a stop, as other submissions do. Nor does a
   script go on to the next run after its daemon has interrupted the previous run;
-- a script gets no hyperparameters that its owner has yet to approve.
+- a script gets no hyperparameters that its owner has yet to approve;
+- after an edit, the leader's script begins a new experiment. If the last one is interrupted, it
+  gets that one, and asks its owner whether to go on (`gossipd.script.runs.asking`).
 """
 
 from __future__ import annotations
@@ -63,6 +65,7 @@ IS_PLAIN = (
     " script as {leader}"
 )
 INTERRUPTED = "{}. When training may go on, start the script again"
+EDITED = "the script's code has changed since its last run with these values, so a new run begins"
 
 
 class Action(enum.StrEnum):
@@ -82,12 +85,14 @@ class Request:
     - `experiment`: the number of the experiment to which the script has attached before; None if it
       has not attached yet.
     - `fresh_after`: with --fresh, the job's version when the script started; otherwise None.
+    - `code`: the keyed hash of the script's code (`daemon.job.state.run_code`); '' if unknown.
     """
 
     name: str
     config: Config
     experiment: int | None = None
     fresh_after: int | None = None
+    code: str = ""
 
     @property
     def is_plain(self) -> bool:
@@ -115,6 +120,8 @@ class Answer:
     is_finished: bool = False  # whether that version has ended here
     is_idle: bool = False  # at a peer that follows: whether no other script trains the experiment
     job: Job | None = None  # the job that the script is to submit
+    is_edited: bool = False  # whether the script would go on with a run that other code has begun
+    notes: tuple[str, ...] = ()  # what the owner should know about a new run
 
 
 class RunFinder:
@@ -288,11 +295,16 @@ class RunFinder:
             return Answer(Action.REFUSE, f"{self._leader} has begun {current} in its place")
         is_finished = self._experiments.is_finished(posted.run)
         wants_newer_run = request.fresh_after is not None and posted.version <= request.fresh_after
-        if leads and (is_experiment or wants_newer_run):
+        may_be_edited = leads and not (is_experiment or wants_newer_run or request.has_attached)
+        is_edited = may_be_edited and self._experiments.is_edited([posted.run], request.code)
+        if is_edited and not is_finished:
+            return Answer(Action.ATTACH, is_edited=True)
+        if leads and (is_experiment or wants_newer_run or is_edited):
             job = self._template()
-            if wants_newer_run:
+            if wants_newer_run or is_edited:
                 job = replace(job, training=replace(job.training, start="fresh"))
-            return await self._submit(job, continues_experiment=False)
+            answer = await self._submit(job, continues_experiment=False)
+            return replace(answer, notes=(EDITED,) if is_edited else ())
         # A peer that follows waits for the leader's new run. With --fresh, it still joins a run
         # that has not ended.
         if is_experiment:
@@ -302,18 +314,28 @@ class RunFinder:
         return Answer(Action.ATTACH)
 
     async def _lead(self, request: Request) -> Answer:
+        """Choose the experiment: the one that the script is in, or else one that this peer has led
+        with the same config and code since the last --fresh, or else a new one."""
+        if request.experiment:
+            return await self._lead_experiment(request, request.experiment)
         posted = self._board.posted
-        template = self._template()
-        # The experiment is the one that the script is in, or else one that this peer has led with
-        # the same config since the last --fresh, or else a new one.
+        experiments = self._experiments
         after_version = request.fresh_after or 0
         if posted is not None and _asks_for_fresh_start(posted.job):
             after_version = posted.version
-        number = request.experiment or self._experiments.led_before(
-            request.config, template, after=after_version
-        )
-        if not number:
-            number = 1 if posted is None else posted.version + 1
+        earlier = experiments.led_before(request.config, self._template(), after=after_version)
+        for number in earlier:
+            if not experiments.is_edited(experiments.all_versions(number), request.code):
+                return await self._lead_experiment(request, number)
+        if earlier and experiments.is_interrupted(earlier[0]):
+            answer = await self._lead_experiment(request, earlier[0])
+            return replace(answer, is_edited=answer.action is not Action.REFUSE)
+        answer = await self._lead_experiment(request, 1 if posted is None else posted.version + 1)
+        return replace(answer, notes=(EDITED,) if earlier and answer.job else ())
+
+    async def _lead_experiment(self, request: Request, number: int) -> Answer:
+        posted = self._board.posted
+        template = self._template()
         wanted = Experiment(number, request.config, request.name)
         if (answer := self._known_run(wanted) or self._refusal_to_skip(request)) is not None:
             return answer

@@ -127,6 +127,25 @@ class Untrained(msgspec.Struct, frozen=True, omit_defaults=True):
     differing: tuple[str, ...] = ()
 
 
+ShortText = Annotated[str, msgspec.Meta(max_length=64)]
+
+
+class ComparedCode(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The code of a member's script (`daemon.job.scripts.code_check`).
+
+    - `hash`: its keyed hash;
+    - `point`: its blinded digest;
+    - `answers`: at the leader, the answer to each member's `point`;
+    - `leaders`, `is_same`: at another member, the leader's `hash` and the verdict on it.
+    """
+
+    hash: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{12}\Z")]
+    point: ShortText
+    answers: dict[ShortText, ShortText] = {}
+    leaders: ShortText = ""
+    is_same: bool = False
+
+
 def _decode_pace(text: str) -> Pace:
     if (pace := Pace.read(text)) is None:
         raise ValueError("no possible pace")

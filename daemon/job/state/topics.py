@@ -116,6 +116,8 @@ OPTIMIZER = _declare("optimizer", values.json_codec(dict[str, str]), reveals_met
 UNTRAINED = _declare(
     "untrained", values.json_codec(values.Untrained), is_stored=True, reveals_metrics=True
 )
+# The code of a member's script, as a keyed and as a blinded hash, and whether it is the leader's.
+CODE = _declare("code", values.json_codec(values.ComparedCode), reveals_metrics=True)
 # The network's signing key, encrypted for the deputies, and a deputy's confirmation that it has the
 # key.
 DEPUTIES = _declare("deputies", values.SEALED_KEYS, is_stored=True)

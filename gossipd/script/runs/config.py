@@ -28,6 +28,7 @@ from gossipd.script.processes.process_peers import is_alone
 from gossipd.script.processes.ranks import current_ranks, in_first_process
 from gossipd.script.protocol import Refused, wrong_flag
 from gossipd.script.runs.arguments import read_positional
+from gossipd.script.runs.code import own_digest
 from gossipd.script.runs.config_values import (
     FRESH,
     SET,
@@ -223,6 +224,7 @@ def _find_config(
     data_dir: str | os.PathLike[str] | None, declared: Config, flag_values: Config
 ) -> tuple[int, Config]:
     """Return `followed` and `values`, as in `DeclaredConfig`."""
+    own_digest()  # reads the files now: they may be edited while the script loads its data
     answer = None if is_alone() else _await_experiment(locate(data_dir=data_dir), flag_values)
     if answer is None or answer["leads"]:
         return 0, declared | flag_values

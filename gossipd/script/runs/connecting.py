@@ -19,6 +19,7 @@ from gossipd.script.protocol import (
     NotRunning,
     Refused,
 )
+from gossipd.script.runs.asking import record_code
 from gossipd.script.runs.attached_runs import append_run
 from gossipd.script.runs.finding import RunRequest
 from gossipd.script.runs.old_daemon import OLD_DAEMON
@@ -68,6 +69,8 @@ def connect_to_learner(
             if (attachment := try_to_connect(target, weights, addressed)) is not None:
                 request.on_attached(location)
                 append_run(location.run or attachment.welcome.run)
+                if not location.is_finished:
+                    record_code(target, attachment.welcome.run)
                 return replace(attachment, why_waiting=lambda: _why_no_turn(target))
         waiting.pause(location.reason or _why_waiting(target))
 

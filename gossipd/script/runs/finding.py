@@ -16,9 +16,9 @@ from gossipd.client import MAX_TIMEOUT_S, TIMED_OUT, UNREACHABLE, ControlError, 
 from gossipd.script.model.tensors import dimension
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import NotRunning, Refused, RunRefused, wrong_flag
+from gossipd.script.runs.asking import ask_for_run
 from gossipd.script.runs.config import (
     declared_config,
-    fresh_after,
     set_texts,
     why_await_next_experiment,
 )
@@ -161,13 +161,7 @@ class RunRequest:
         return Location()
 
     def _ask(self) -> FoundRun:
-        params = {
-            "name": self._name,
-            "config": self._declared.values,
-            "experiment": self._experiment,
-            "fresh_after": fresh_after(),
-        }
-        return call(self._target, "script.find_run", params)
+        return ask_for_run(self._target, self._name, self._declared.values, self._experiment)
 
     def _submit(self, answer: FoundRun, hello: Hello) -> Location:
         """Submit the run, and return a location that makes the script ask again. Raises Refused if

@@ -27,9 +27,9 @@ from gossipd.script.processes.preemption import refuse_if_preempted
 from gossipd.script.processes.process_peers import is_alone
 from gossipd.script.processes.ranks import current_ranks, in_first_process
 from gossipd.script.protocol import NotRunning, Refused
+from gossipd.script.runs.asking import ask_for_run
 from gossipd.script.runs.config import (
     declared_config,
-    fresh_after,
     why_await_next_experiment,
 )
 from gossipd.script.runs.finding import check_run_name
@@ -114,12 +114,11 @@ def identify(target: Target, name: str) -> RunIdentity:
     declared = declared_config()
     if number := declared.experiments.get(str(target.socket_path)) or declared.followed:
         return RunIdentity(name, number)
-    request = {"name": name, "config": declared.values, "fresh_after": fresh_after()}
     waiting = Waiting()
     while True:
         refuse_if_preempted()
         try:
-            answer = call(target, "script.find_run", request | {"experiment": None})
+            answer = ask_for_run(target, name, declared.values, experiment=None)
         except ControlError as error:
             if error.exit_code != TIMED_OUT:
                 raise

@@ -16,6 +16,7 @@
  * @property {number | null} steps_share
  * @property {Metrics} metrics
  * @property {number} records
+ * @property {boolean | null} [has_leaders_code]
  *
  * @typedef {object} Best The model that the owners have chosen.
  * @property {number} round
@@ -32,6 +33,7 @@
  * @property {string} name
  * @property {Record<string, unknown>} config
  * @property {Record<string, unknown>} settings
+ * @property {string} [code]
  * @property {number | null} experiment
  * @property {number} repeat
  * @property {number | null} at

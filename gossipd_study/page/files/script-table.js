@@ -30,6 +30,7 @@ import {
 
 // A browser needs seconds to lay out 10,000 cells, so further rows wait for a click.
 const MAX_CELLS = 3000;
+const CODE_DIGITS = 6;
 const ORDER = new Intl.Collator("en", { numeric: true });
 const TIME = new Intl.DateTimeFormat("en-GB", {
   day: "numeric",
@@ -205,6 +206,12 @@ function columnsOf(runs) {
   for (const [key, values] of differingSettings(runs)) {
     columns.push({ id: `config.${key}`, title: key, cells: values.map(settingCell) });
   }
+  if (new Set(runs.map((run) => run.code).filter(Boolean)).size > 1) {
+    add("code", "Code", (run) => plainCell(run.code?.slice(0, CODE_DIGITS) || null));
+  }
+  if (runs.some(withOtherCode)) {
+    add("other_code", "Other code than the leader's", (run) => plainCell(withOtherCode(run)));
+  }
   if (runs.some((run) => run.repeat > 1)) add("repeat", "Repeat", (run) => plainCell(run.repeat));
   const experiments = new Set(runs.map((run) => run.experiment)).size;
   if (experiments > 1 && experiments < runs.length) {
@@ -212,6 +219,15 @@ function columnsOf(runs) {
   }
   add("at", "Time", ({ at }) => ({ value: at, text: at ? TIME.format(1000 * at) : NOTHING }));
   return columns;
+}
+
+/**
+ * The owners whose scripts are known to differ from the leader's.
+ * @param {Run} run
+ */
+function withOtherCode({ owners }) {
+  const differing = owners.filter((owner) => owner.has_leaders_code === false);
+  return differing.map((owner) => owner.name).join(", ") || null;
 }
 
 /** @param {unknown} value */

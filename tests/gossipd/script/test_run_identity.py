@@ -4,8 +4,8 @@ import pytest
 
 import gossipd
 from gossipd.client import locate
+from gossipd.script.runs import asking, identity
 from gossipd.script.runs import config as config_module
-from gossipd.script.runs import identity
 from gossipd.script.runs.config import DeclaredConfig
 from learner.imports import torchvision
 from tests.gossipd.test_trainers import beside, hugging_face, lightning_fit
@@ -27,6 +27,7 @@ def start(monkeypatch, folder):
 
         monkeypatch.setattr(config_module, "_declared", DeclaredConfig(values, followed))
         monkeypatch.setattr(identity, "call", call)
+        monkeypatch.setattr(asking, "call", call)
 
     monkeypatch.chdir(folder)
     return new_process

@@ -1,0 +1,135 @@
+"""A consortium of real daemons, each with a folder of its own, and the script that they train."""
+
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+from cli.local.daemons import LocalPeer, local_peer
+from gossipd.launch import module_command
+from gossipd.system import shell
+from tests.system.waiting import wait_until
+
+LIMIT_S = 120.0
+# Each step adds `lr` to the weight. An owner's loss is its distance from the number in its data.
+TRAIN = """\
+import argparse, os, time
+import numpy as np
+import gossipd
+from parts.loading import target_in
+
+parser = argparse.ArgumentParser()
+parser.add_argument("--data")
+target = target_in(parser.parse_args().data)
+config = gossipd.config(lr=0.125, steps=40, fail_in=0, pause_s=0.0)
+model = {"w": np.zeros(1, np.float32)}
+
+
+def evaluate():
+    weight = float(model["w"][0])
+    return {"loss": abs(weight - target), "w": weight, "records": 100}
+
+
+peer = gossipd.attach(model, steps=config["steps"], evaluate=evaluate, best="loss")
+while not peer.finished:
+    if peer.round == config["fail_in"] and os.path.exists("fail"):
+        raise ValueError(f"cannot use {target}")
+    time.sleep(config["pause_s"])
+    model["w"] += config["lr"]
+    peer.step(loss=1.0)
+"""
+LOADING = """\
+def target_in(path):
+    with open(path) as file:
+        return float(file.read())
+"""
+JOB = {"model": {"name": "script"}, "training": {"evaluate_every": 1}, "algorithm": "dpsgd"}
+
+
+class Desk:
+    """Alice leads. Each owner's folder has `data.txt`, and the data directory `d`."""
+
+    def __init__(self, folder: Path, stack: ExitStack, monkeypatch) -> None:
+        self.folder = folder
+        self.peers: dict[str, LocalPeer] = {}
+        self._stack = stack
+        self._monkeypatch = monkeypatch
+        monkeypatch.setenv("GOSSIPD_OVERLAY_MAP_PORT", "false")
+        monkeypatch.setenv("XDG_CACHE_HOME", str(folder / "cache"))
+
+    def start(self, name, script="", *flags):
+        """Start a daemon, also again. It trains with `script`, and its data file as a flag."""
+        home = self.folder / name
+        home.mkdir(exist_ok=True)
+        (home / "data.txt").write_text("2.5")
+        if script:
+            flags += ("--train", f"{shell.quote(sys.executable)} {script} --data data.txt")
+        if self.peers and name not in self.peers:
+            flags += ("--join", self.peers["alice"].ticket)
+        self._monkeypatch.chdir(home)
+        self.peers[name] = self._stack.enter_context(local_peer(name, home / "d", flags))
+        return self.peers[name]
+
+    def submit(self, **sections):
+        """Wait until all peers have joined, and submit the job."""
+        alice = self.peers["alice"]
+        count = len(self.peers) - 1
+        wait_until(lambda: len(alice.call("node.status")["neighbours"]) == count, LIMIT_S, "links")
+        alice.call("job.submit", job=JOB | sections)
+
+    def give_script(self, name):
+        (self.folder / name / "parts").mkdir(parents=True, exist_ok=True)
+        (self.folder / name / "train.py").write_text(TRAIN)
+        (self.folder / name / "parts" / "loading.py").write_text(LOADING)
+
+    def edit(self, name, file, old, new):
+        path = self.folder / name / file
+        assert old in path.read_text()
+        path.write_text(path.read_text().replace(old, new))
+
+    def run(self, *flags, code=0):
+        """Type `gossipd run` at the leader, and return its output."""
+        words = ["run", "--data-dir", "d", *flags, "train.py", "--data", "data.txt"]
+        return self._type("alice", "cli.gossipd", words, code)
+
+    def ctl(self, name, *words, code=0):
+        """Type `gossipctl` at an owner, and return its output."""
+        return self._type(name, "cli.gossipctl", ["--data-dir", "d", *words], code)
+
+    def _type(self, name, program, words, code):
+        done = subprocess.run(
+            [*module_command(program), *words],
+            cwd=self.folder / name,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=LIMIT_S,
+            check=False,
+        )
+        assert done.returncode == code, done.stdout
+        return done.stdout
+
+    def runs(self, name="alice"):
+        """The runs that have trained at a peer, by their numbers."""
+        listed = self.peers[name].call("job.runs")["runs"]
+        return {run["number"]: run for run in listed if run.get("row")}
+
+    def until_finished(self, number, *names):
+        for name in names or ("alice",):
+            wait_until(
+                lambda name=name: self.runs(name).get(number, {}).get("owners"),
+                LIMIT_S,
+                f"the end of run {number} at {name}",
+            )
+        return self.runs()[number]
+
+    def until_status(self, name, text):
+        def has_text():
+            return text in self.peers[name].call("train.status")["reason"]
+
+        wait_until(has_text, LIMIT_S, f"{name}: {text}")
+
+
+def by_owner(run, key):
+    return {owner["name"]: owner[key] for owner in run["owners"]}
