@@ -58,9 +58,10 @@ LOAD_SCRIPT_MODEL = (
 FROZEN = "It lacks frozen weights, and without --personal the personal ones; then add strict=False"
 LOAD_MODEL = "import gossipd; model = gossipd.load({file!r})"
 NOT_EVALUATED = (
-    "Nothing was evaluated: that needs held-out records, or a running script with `evaluate`. A"
+    "nothing was evaluated: that needs held-out records, or a running script with `evaluate`. A"
     " script of several processes answers only between turns. gossipctl job runs has the last"
-    " scores"
+    " scores. To score a finished run again at all owners, its leader types: gossipd run --from RUN"
+    " --evaluate SCRIPT"
 )
 
 
@@ -135,10 +136,23 @@ def add_commands(commands: Commands) -> None:
     )
 
 
+@finding_run
 def _evaluate(target: Target, arguments: Arguments) -> None:
-    shows("model.evaluate", evaluated, doing="evaluating")(
-        _with_long_timeout(target, arguments), arguments
-    )
+    def evaluation() -> ModelEvaluation:
+        answer = call(
+            _with_long_timeout(target, arguments), "model.evaluate", chosen_run(arguments)
+        )
+        has_score = answer.get("accuracy") is not None or answer.get("test_loss") is not None
+        if not (has_score or _figures_of(answer)):
+            raise ControlError(REFUSED, NOT_EVALUATED)
+        return answer
+
+    present(evaluation, evaluated, arguments, doing="evaluating")
+
+
+def _figures_of(answer: ModelEvaluation) -> dict[str, Any]:
+    last: Mapping[str, Any] = answer.get("last") or {}
+    return {**last.get("figures", {}), **answer.get("figures", {})}
 
 
 def evaluated(answer: ModelEvaluation) -> str:
@@ -148,10 +162,8 @@ def evaluated(answer: ModelEvaluation) -> str:
     lines = plain({key: value for key, value in answer.items() if not isinstance(value, dict)})
     # `last` describes the last model. Its "unit" is that of the predicted number.
     last: Mapping[str, Any] = answer.get("last") or {}
-    figures = {**last.get("figures", {}), **answer.get("figures", {})}
-    if not figures:
-        has_score = answer.get("accuracy") is not None or answer.get("test_loss") is not None
-        return lines if has_score else f"{lines}\n\n{NOT_EVALUATED}"
+    if not (figures := _figures_of(answer)):
+        return lines
     columns = {"MODEL": figures}
     if last.get("constant"):
         columns["CONSTANT ANSWER"] = last["constant"]

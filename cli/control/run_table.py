@@ -59,6 +59,8 @@ def _table(runs: Sequence[DescribedRun]) -> str:
     if any(run["name"] for run in runs):
         columns.append(("NAME", [run["name"] or None for run in runs]))
     columns += differing_settings(runs).items()  # one column for each setting that differs
+    if any(run.get("parent") for run in runs):
+        columns.append(("FROM", [_parent(run) for run in runs]))
     codes = [run.get("code", "")[:CODE_DIGITS] or None for run in runs]
     if len(set(codes) - {None}) > 1:
         columns.append(("CODE", codes))
@@ -98,6 +100,14 @@ def _best_columns(models: Sequence[RunBest | None]) -> list[tuple[str, Sequence[
         scores = [best["score"] if best and best["metric"] == name else None for best in models]
         columns.append((f"best {name}", [number(score) for score in scores]))
     return columns
+
+
+def _parent(run: DescribedRun) -> str | None:
+    """Name the model from which a run has begun, as in "2" or "2, best"."""
+    if not (parent := run.get("parent")):
+        return None
+    name = str(parent["number"] or parent["run"])
+    return f"{name}, best" if parent["is_best"] else name
 
 
 def _state(run: DescribedRun) -> str:

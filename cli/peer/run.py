@@ -17,6 +17,7 @@ def add_commands(commands: Any) -> None:
         "train with your own script, as a peer of a network",
         "gossipd run train.py --epochs 10", "gossipd run --join gossipd-… train.py",
         "gossipd run --set lr=0.03 --set epochs=5 train.py",
+        "gossipd run --from 2 --best --set lr=0.001 train.py",
         "gossipd run torchrun --nproc-per-node 2 train.py", "gossipd run ./my-flower-app",
     ))  # fmt: skip
     run.description = (
@@ -34,6 +35,9 @@ def add_commands(commands: Any) -> None:
     add("--join", action="append", metavar="TICKET", help="join a network (gossipctl invite)")
     add_set_flag(run)
     add("--fresh", action="store_true", help="repeat the experiment from new weights")
+    add("--from", dest="parent", metavar="RUN", help="begin from the last model of this run")
+    add("--best", action="store_true", help="with --from: begin from that run's best model")
+    add("--evaluate", action="store_true", help="with --from: take no step; all owners score it")
     add("script", nargs=argparse.REMAINDER, help="the script, folder or command, and its arguments")
 
 

@@ -35,7 +35,7 @@ from daemon.job.life import State
 from gossipd.client import ControlError, Target, connection_errors
 from gossipd.daemon import Daemon
 from gossipd.script.runs.attached_runs import RUNS_FILE, read_runs, runs_file
-from gossipd.script.runs.config_values import FRESH, SET
+from gossipd.script.runs.config_values import FRESH, SET, START
 from learner.job.partial_files import is_partial
 from learner.job.reading import read_table
 from learner.job.settings import Job
@@ -51,7 +51,7 @@ def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
     """Run the command `arguments.script`, and return its exit code. `job` comes from --job. Raises
     SchemaError.
     """
-    for name in (SET, FRESH):  # drop the variables of an outer `gossipd run`
+    for name in (SET, FRESH, START):  # drop the variables of an outer `gossipd run`
         os.environ.pop(name, None)
     with open_launcher("gossipd run") as launcher:
         signals = launcher.signals
@@ -124,14 +124,22 @@ def _show_final_metrics(daemon: Daemon, attached_runs: set[str], display: Displa
 
 
 def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, str]:
-    """Return the script's environment variables for --set and --fresh. Raises ControlError."""
+    """Return the script's environment variables for the flags. Raises ControlError."""
     variables = {}
     if arguments.set:
         variables[SET] = json.dumps(arguments.set)
     if arguments.fresh:
         # The value is the job's current version. It tells the script which run to replace.
         variables[FRESH] = str(daemon.call("job.show")["version"])
+    if start := _start_params(arguments):
+        variables[START] = json.dumps(daemon.call("script.prepare", **start))
     return variables
+
+
+def _start_params(arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return the API's parameters for the flags on how an experiment begins, if any is given."""
+    params = {"parent": arguments.parent, "best": arguments.best, "evaluates": arguments.evaluate}
+    return {name: value for name, value in params.items() if value}
 
 
 @contextmanager

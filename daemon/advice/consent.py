@@ -309,6 +309,9 @@ def _starting_weights(answer: ShownJob) -> str | None:
         return None
     if answer["job"]["training"].get("start") == "fresh":
         return "fresh weights"
+    experiment = answer["job"].get("experiment", {})
+    if parent := experiment.get("parent"):
+        return f"the {'best' if experiment['parent_best'] else 'last'} model of run {parent}"
     return "the last version's model if it fits, with the records of all sites that trained it"
 
 

@@ -119,6 +119,7 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
     has_revised_algorithm = _has_revised_algorithm(runs)
     # Numbers the experiments 1, 2, 3 … for the table, by their `experiment.number`.
     experiments: dict[int, int] = {}
+    rows = {version: run.number for run in runs for version in run.versions}
     repeats = Counter[str]()  # how many runs so far had the same `compared` values
     described: list[DescribedRun] = []
     previous: dict[str, Any] | None = None  # the compared values of the previous run
@@ -132,6 +133,10 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
             experiments.setdefault(experiment, len(experiments) + 1)
         compared = {"run": name, **{f"config.{key}": config[key] for key in config}, **settings}
         entry = _describe(job, run, number, is_current=posted.run in run.versions)
+        if parent := run.settings["experiment.parent"]:
+            is_best = run.settings["experiment.parent_best"]
+            entry["parent"] = {"run": parent, "number": rows.get(parent), "is_best": is_best}
+            compared["parent"] = f"{parent}, best" if is_best else parent
         if entry["code"]:
             compared["code"] = entry["code"]
         repeat_key = json.dumps(compared, sort_keys=True)
@@ -301,6 +306,7 @@ def _describe(job: LocalJob, run: _Run, number: int, *, is_current: bool) -> Des
         "mean_metrics": {},
         "algorithm_revision": run.revision,
         "code": code.own[-1] if code.own else "",
+        "parent": None,
     }
     if len(code.own) > 1:
         entry["warnings"].append(EDITED)

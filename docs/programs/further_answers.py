@@ -165,6 +165,7 @@ def _script(call: Recorder, peer: LocalPeer, folder: Path) -> None:
     call(peer, "script.config", values={"lr": 0.03})
     call(peer, "script.find_run", name="fold0", config={"lr": 0.03})
     call(peer, "script.record_code", run=peer.call("job.show")["run"], digest="0" * 64)
+    call(peer, "script.prepare", parent="1")
     call(peer, "script.allow_keys", keys=["model_key"])
     call(peer, "script.fetch_model", name="fold0", max_bytes=4096)
     call(peer, "script.report", run=peer.call("job.show")["run"], metrics={"eval_loss": 0.25})

@@ -28,3 +28,7 @@ ShownFingerprint = Annotated[
     str, "the `fingerprint` of what the owner has read: refuse if that has changed; '' for anything"
 ]
 FormChanges = Annotated[PageForm | None, "the inputs that have changed"]
+
+ParentRun = Annotated[str, "the number, name or id of the run whose model it begins from; or ''"]
+FromBest = Annotated[bool, "begin from the parent's best model, and not from its last one"]
+OnlyEvaluates = Annotated[bool, "take no step, so that all owners only evaluate that model"]

@@ -35,6 +35,14 @@ class RunBest(TypedDict):
     has_model: Annotated[bool, "whether it is stored here"]
 
 
+class RunParent(TypedDict):
+    """The run from whose model a run has begun."""
+
+    run: Annotated[str, "its id"]
+    number: Annotated[int | None, "its number here; null if it has not trained here"]
+    is_best: Annotated[bool, "whether that was its best model, and not its last one"]
+
+
 class ScriptRun(TypedDict, total=False):
     """What only the runs of training scripts have, while the job is one for scripts."""
 
@@ -47,8 +55,9 @@ class ScriptRun(TypedDict, total=False):
         str, "with which it trained here, or unknown; also in `settings` if the rows differ in it"
     ]
     experiment: Annotated[int | None, "1, 2, 3 …, the same for all runs of one command; or null"]
+    parent: Annotated[RunParent | None, "null if it has begun from new weights"]
     repeat: Annotated[
-        int, "1, and more if earlier rows have the same name, config, code and settings"
+        int, "1, and more if earlier rows have the same name, config, code, parent and settings"
     ]
     versions: Annotated[list[str], "the `run` of each version as which it trained, oldest first"]
     state: Annotated[str, "finished, finished alone, replaced, or the current run's state"]

@@ -32,6 +32,15 @@ class FoundRun(ExperimentStanding):
     notes: NotRequired[Annotated[list[str], "what the owner should know about a new run"]]
 
 
+class RunStart(TypedDict, total=False):
+    """How the leader's next experiment begins. Its script passes this on to script.find_run."""
+
+    parent: Annotated[str, "the id of the run from whose model it begins"]
+    parent_best: Annotated[bool, "whether that is its best model"]
+    parent_sha256: Annotated[str, "the hash of that model"]
+    evaluates: Annotated[bool, "whether it takes no step"]
+
+
 class RecordedCode(TypedDict):
     """What has become of a script's digest."""
 

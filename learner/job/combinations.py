@@ -301,7 +301,7 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
         hint = 'set training.mode = "sync", or leave it out'
         message = "in async mode a peer would not wait for the others"
         problems.append(Problem(source, "privacy.settle", message, hint))
-    if privacy.settle >= job.training.rounds:
+    if privacy.settle >= job.training.rounds > 0:
         hint = f"at most {job.training.rounds - 1}"
         message = "leaves no round to train"
         problems.append(Problem(source, "privacy.settle", message, hint))

@@ -362,7 +362,9 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     problems += check_fragments(job, source)
     problems += check_personal(job, source)
     problems += check_script(job, source)
-    problems += check_experiment(job.experiment, source, trains_script=job.trains_script)
+    problems += check_experiment(
+        job.experiment, source, trains_script=job.trains_script, rounds=job.training.rounds
+    )
     problems += check_delay(job, source)
     problems += check_clock(job, source)
     problems += check_plan(job, source)

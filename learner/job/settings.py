@@ -370,8 +370,10 @@ class Job:
     def can_merge(self) -> bool:
         """Whether the peers can merge (`learner.job.merging`). One-way edges cannot carry the
         result back. Async peers end at different times, and wait for each other only if the job
-        asks for a merge.
+        asks for a merge. A run without rounds has nothing to merge.
         """
+        if not self.training.rounds:
+            return False
         has_common_end = self.training.mode == "sync" or self.training.merge == "end"
         return has_common_end and not any("->" in edge for edge in self.gossip.edges)
 

@@ -1,4 +1,4 @@
-"""Shrinks a checkpoint to its model, by removing the tensors that only further training needs.
+"""Shrinks a checkpoint to its model, or copies it with other weights, without PyTorch.
 
 Checkpoints have two formats. Format 2 has a CRC-32 of each tensor and of the `CheckpointMetadata`.
 Format 1, up to gossipd 0.5.0, has one SHA-256 of everything. SHA-256 takes three times as long, and
@@ -7,6 +7,7 @@ without a key it too detects only accidents. Files of format 1 can be read, but 
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import zlib
@@ -17,6 +18,7 @@ from typing import Any, BinaryIO
 from gossipd.system.files import whole_path
 from gossipd.system.private import open_private
 from learner.metadata.checkpoint_metadata import MAX_HEADER_BYTES, PREFIX_BYTES, NoCheckpoint
+from learner.metadata.final_weights import WEIGHTS_KEY
 
 # Two keys in the file's metadata.
 CHECKSUMS = "checksums"  # only in format 2: JSON with the checksums, by the names of the tensors
@@ -26,6 +28,7 @@ METADATA = "__metadata__"  # the header's entry for the metadata; no tensor can 
 TRAINING_STATE = ("memory.", "optimizer.", "ahead.", "correction.")
 PIECE_BYTES = 1 << 20
 ALIGNMENT_BYTES = 8
+DAMAGED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 
 def drop_training_state(path: Path) -> None:
@@ -38,8 +41,31 @@ def drop_training_state(path: Path) -> None:
         header, start = _read_header(path)
         metadata = header.pop(METADATA)
         if CHECKSUMS in metadata and any(name.startswith(TRAINING_STATE) for name in header):
-            _rewrite(path, _without_state(header), metadata, start)
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
+            _rewrite(path, path, _without_state(header), metadata, start=start)
+    except DAMAGED as error:
+        raise NoCheckpoint(f"it is damaged ({error})") from None
+
+
+def copy_with_weights(path: Path, target: Path, weights: Path) -> None:
+    """Copy a checkpoint of format 2 without its TRAINING_STATE, and with the float32 values in the
+    file `weights` as its model. That file's name is its SHA-256. Raises NoCheckpoint or OSError."""
+    try:
+        header, start = _read_header(path)
+        metadata = header.pop(METADATA)
+        begin, end = header[WEIGHTS_KEY]["data_offsets"]
+        crc = 0
+        digest = hashlib.sha256()
+        with weights.open("rb") as file:
+            for piece in _pieces(file, end - begin):
+                crc = zlib.crc32(piece, crc)
+                digest.update(piece)
+        if digest.hexdigest() != weights.name:
+            raise ValueError(f"{weights} has other values than its name says")
+        checksums = json.loads(metadata[CHECKSUMS])
+        checksums[WEIGHTS_KEY]["crc32"] = crc
+        metadata[CHECKSUMS] = json.dumps(checksums)
+        _rewrite(path, target, _without_state(header), metadata, start=start, weights=weights)
+    except DAMAGED as error:
         raise NoCheckpoint(f"it is damaged ({error})") from None
 
 
@@ -54,9 +80,17 @@ def _without_state(entries: dict[str, Any]) -> dict[str, Any]:
     return {name: entry for name, entry in entries.items() if not name.startswith(TRAINING_STATE)}
 
 
-def _rewrite(path: Path, kept: dict[str, Any], metadata: dict[str, str], start: int) -> None:
-    """Rewrite the file with only the `kept` tensors, and verify their checksums while copying.
-    `start` is the offset of the tensors in the old file.
+def _rewrite(
+    path: Path,
+    new_path: Path,
+    kept: dict[str, Any],
+    metadata: dict[str, str],
+    *,
+    start: int,
+    weights: Path | None = None,
+) -> None:
+    """Write the file again with only the `kept` tensors, and verify their checksums while copying.
+    `start` is the offset of the tensors in the old file. `weights` replaces its model.
     """
     checksums = _without_state(json.loads(metadata[CHECKSUMS]))
     header = {METADATA: metadata | {CHECKSUMS: json.dumps(checksums), MODEL_ONLY: "true"}}
@@ -69,18 +103,28 @@ def _rewrite(path: Path, kept: dict[str, Any], metadata: dict[str, str], start: 
     text = json.dumps(header, separators=(",", ":")).encode()
     text += b" " * (-len(text) % ALIGNMENT_BYTES)
     old_stat = path.stat()
-    with whole_path(path) as unfinished:
-        with path.open("rb") as source, open(unfinished, "xb", opener=open_private) as target:
+    with whole_path(new_path) as unfinished:
+        with open(unfinished, "xb", opener=open_private) as target:
             target.write(len(text).to_bytes(PREFIX_BYTES, "little") + text)
             for (begin, end), name in places:
-                source.seek(start + begin)
-                crc = 0
-                for piece in _pieces(source, end - begin):
-                    crc = zlib.crc32(piece, crc)
-                    target.write(piece)
+                if weights is not None and name == WEIGHTS_KEY:
+                    crc = _copy(weights, target, offset=0, size_bytes=end - begin)
+                else:
+                    crc = _copy(path, target, offset=start + begin, size_bytes=end - begin)
                 if crc != checksums[name]["crc32"]:
                     raise ValueError(f"the checksum of {name} does not fit")
         os.utime(unfinished, ns=(old_stat.st_atime_ns, old_stat.st_mtime_ns))
+
+
+def _copy(source: Path, target: BinaryIO, *, offset: int, size_bytes: int) -> int:
+    """Returns the CRC-32 of the copied bytes."""
+    crc = 0
+    with source.open("rb") as file:
+        file.seek(offset)
+        for piece in _pieces(file, size_bytes):
+            crc = zlib.crc32(piece, crc)
+            target.write(piece)
+    return crc
 
 
 def _pieces(file: BinaryIO, size_bytes: int) -> Iterator[bytes]:

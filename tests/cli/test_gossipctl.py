@@ -671,3 +671,10 @@ def test_a_shell_gets_completions():
         capture_output=True, text=True, timeout=30,
     )  # fmt: skip
     assert done.stdout.strip() == "dashboard"
+
+
+@pytest.mark.parametrize(("accuracy", "exit_code"), [(None, 1), (0.0, 0)])
+def test_an_evaluation_without_any_score_fails(ctl, daemon, data_dir, accuracy, exit_code):
+    daemon.results = {"model.evaluate": {"round": 1, "accuracy": accuracy}}
+    code, _, problem = ctl("--data-dir", data_dir, "model", "evaluate")
+    assert (code, "--from RUN --evaluate" in problem) == (exit_code, bool(exit_code))

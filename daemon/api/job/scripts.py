@@ -12,21 +12,26 @@ from __future__ import annotations
 
 import math
 from dataclasses import replace
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
+import msgspec
 import trio
 
 from daemon.control.bodies import until_client_leaves
 from daemon.control.declaring import Audit, WithoutDaemon, method
-from daemon.control.errors import Code, RpcError, job_invalid
+from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.secret_keys import store_keys
+from daemon.job.scripts import parents
 from daemon.job.scripts.finding import Action, Answer, Request
 from daemon.job.scripts.missed_runs import why_not_shared
+from daemon.job.scripts.parents import Origin
 from daemon.job.state.run_code import keyed_hash
 from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.final_checkpoints import is_final, make_final, why_not_final
+from daemon.results.run_numbers import run_id
+from gossipd.api.parameters import FromBest, OnlyEvaluates, ParentRun
 from gossipd.api.scripts import (
     AllowedKeys,
     ExpectedScript,
@@ -34,6 +39,7 @@ from gossipd.api.scripts import (
     FoundConfig,
     FoundRun,
     RecordedCode,
+    RunStart,
 )
 from gossipd.script.runs.config_values import why_no_config, why_no_text
 from learner.job.defaults import as_submitted
@@ -41,6 +47,10 @@ from learner.job.settings import Experiment
 
 FreshAfter = Annotated[int | None, "with gossipd run --fresh: the job's version at its start"]
 CodeDigest = Annotated[str, "the SHA-256 of the script's code, which stays at this peer; or ''"]
+NOT_LEADER = (
+    "only the leader begins experiments, and this peer does not lead the job; an issuer takes over"
+    " with: gossipctl job repeat"
+)
 NOT_STORED = "the run's final model is not stored here, so the partners are asked for it"
 NOT_SHARED = (
     "{reason}. If that run has ended without this peer, it cannot get the model, because {cause}."
@@ -98,11 +108,12 @@ async def find_run(
     experiment: Annotated[int | None, "that of the script's last run, if it has had one"] = None,
     fresh_after: FreshAfter = None,
     digest: CodeDigest = "",
+    start: Annotated[RunStart | None, "the result of script.prepare"] = None,
 ) -> FoundRun:
     """For gossipd.attach: whether a script attaches to its run, submits it, or waits for it."""
     _check_name_and_config(name, config or {})
     code = keyed_hash(job.local.store, digest)
-    request = Request(name, config or {}, experiment, fresh_after, code)
+    request = Request(name, config or {}, experiment, fresh_after, code, _origin_in(start))
     job.on_script_asking()  # the job no longer waits for its owner to start a script
     answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
     # A script that waits for a certain version may have missed that run.
@@ -126,6 +137,51 @@ async def find_run(
         "is_edited": answer.is_edited,
         "notes": list(answer.notes),
     }
+
+
+def _origin_in(start: RunStart | None) -> Origin:
+    try:
+        return msgspec.convert(start or {}, Origin)
+    except msgspec.ValidationError as error:
+        raise job_invalid(f"start is not a result of script.prepare: {error}") from None
+
+
+@method(
+    "script.prepare",
+    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED, Code.UNKNOWN_RUN],
+    audit=Audit(shows=("parent", "best", "evaluates")),
+)
+async def prepare(
+    node: Node,
+    job: LocalJob,
+    /,
+    parent: ParentRun = "",
+    best: FromBest = False,
+    evaluates: OnlyEvaluates = False,
+) -> RunStart:
+    """For gossipd run: check how the leader's next experiment is to begin."""
+    if not job.run_finder.leads(is_founder=node.credentials.is_founder):
+        raise refused(NOT_LEADER)
+    origin = await origin_of(job, parent, best=best, evaluates=evaluates)
+    return cast("RunStart", msgspec.to_builtins(origin))
+
+
+async def origin_of(job: LocalJob, parent: str, *, best: bool, evaluates: bool) -> Origin:
+    """Find the model from which an experiment is to begin. Raises RpcError."""
+    if not parent:
+        if best or evaluates:
+            raise job_invalid("--best and --evaluate need the run whose model is meant: --from RUN")
+        return Origin()
+    run = await run_id(job, parent)
+    data_dir = job.config.data_dir
+    try:
+        sha256 = parents.model_hash(job.local.run_table, data_dir, run, best=best)
+        parents.check_parent(data_dir, job.templates.current(), run)
+    except parents.NoParent as error:
+        message = f"no run can begin from run {parent[:64]!r}: {error}"
+        raise RpcError(Code.UNKNOWN_RUN, message) from None
+    await make_final(job, run)
+    return Origin(parent=run, parent_best=best, parent_sha256=sha256, evaluates=evaluates)
 
 
 @method("script.record_code", audit=Audit(shows=("run",), is_repeated=True))

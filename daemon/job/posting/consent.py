@@ -94,14 +94,16 @@ def _is_other_run(job: Job, approved: Job) -> bool:
     are_both_experiments = job.experiment.number and approved.experiment.number
     if not are_both_experiments or job.privacy.active:
         return False
-    # Give the approved job what may differ: the rounds, up to the limit, and the experiment's
-    # entries except its config. The result must equal `job`.
+    # Give the approved job what may differ: the rounds, up to the limit, the experiment's number
+    # and the run's name. The result must equal `job`.
     rounds = min(job.training.rounds, 2 * approved.training.rounds)
     training = replace(approved.training, rounds=rounds)
     like_approved = replace(
         approved,
         training=training,
-        experiment=replace(job.experiment, config=approved.experiment.config),
+        experiment=replace(
+            approved.experiment, number=job.experiment.number, run=job.experiment.run
+        ),
     )
     # Compare the JSON texts, because in Python `True == 1`.
     return like_approved.to_json() == job.to_json()

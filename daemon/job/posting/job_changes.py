@@ -12,6 +12,7 @@ from learner.job.settings import Job
 from learner.schema import as_table, flat, toml_value
 
 CODE_KEYS = ("model.code", "model.attached")  # not shown as settings: owners read the code
+NOT_SHOWN = ("experiment.number", "experiment.parent_sha256")
 MAX_SHOWN = 60  # a list of changes shows at most this many characters of a value
 # The prefix of the settings that identify the files of the pretrained model.
 BASE_KEY_PREFIX = "model.pinned."
@@ -27,7 +28,7 @@ def changes_between(approved: Job, job: Job) -> dict[str, str]:
     shown_before = without_credentials(before, for_owner=True)
     shown_now = without_credentials(now, for_owner=True)
     for key in sorted(before.keys() | now.keys()):
-        if key.startswith(BASE_KEY_PREFIX) or key == "experiment.number":
+        if key.startswith(BASE_KEY_PREFIX) or key in NOT_SHOWN:
             continue
         if before.get(key) == now.get(key):
             continue

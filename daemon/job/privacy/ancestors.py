@@ -3,8 +3,8 @@
 A run can continue the model of an earlier one. A model's ε has to cover the steps of all its
 ancestors, so the ledger needs them.
 
-Three sources in the store say which run was continued: this peer's tally of its own training, the
-other members' statements, and the run's history of events.
+Four sources in the store say which run was continued: this peer's tally of its own training, the
+other members' statements, the parent that the run's job names, and the run's history of events.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 
 from daemon.job.state.contribution import events_key, read_kept, read_tally
+from daemon.job.state.run_table import job_key
 from daemon.storage.job_store import JobStore
 
 
@@ -31,7 +32,9 @@ def _continued(store: JobStore, run: str) -> set[str]:
     recorded that only in an event."""
     tally = read_tally(store, run)
     events = json.loads(store.get(events_key(run), "{}"))
+    job = json.loads(store.get(job_key(run), "{}"))
     return {
+        job.get("experiment", {}).get("parent", ""),
         tally.continues if tally is not None else "",
         *(signed.read().continues for signed in read_kept(store, run).signed.values()),
         *(

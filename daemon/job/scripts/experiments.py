@@ -1,7 +1,7 @@
 """Remembers each experiment's versions, so that a restarted script finds the runs it has done.
 
-An experiment is recognized by its config, by the leader's code, and by those settings of its
-template that affect the training.
+An experiment is recognized by its config, by the leader's code, by its first model, and by those
+settings of its template that affect the training.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from daemon.job.posting.posted_job import PostedJob, digest_of
+from daemon.job.scripts.parents import Origin
 from daemon.job.state.contribution import read_tally
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.run_code import read_run_code
@@ -28,6 +29,7 @@ class KnownExperiment(msgspec.Struct):
     config: dict[str, Any]
     template_digest: str = ""  # '' unless this peer was the experiment's leader
     versions: dict[str, list[str]] = {}  # by a run's name: the ids of its versions, oldest first
+    origin: Origin = Origin()
 
 
 class Experiments:
@@ -60,7 +62,7 @@ class Experiments:
         known = self._known.get(experiment.number)
         # A known number with another config belongs to another experiment, which this one replaces.
         if known is None or not are_equal(known.config, experiment.config):
-            known = KnownExperiment(experiment.config)
+            known = KnownExperiment(experiment.config, origin=Origin.of(posted.job))
             self._known[experiment.number] = known
         known.versions.setdefault(experiment.run, []).append(posted.run)
         self._save()
@@ -107,22 +109,29 @@ class Experiments:
         """List the experiments with their numbers."""
         return sorted(self._known.items(), key=lambda item: item[0], reverse=True)
 
-    def led_before(self, config: Config, template: Job, *, after: int) -> list[int]:
-        """List the experiments that this peer has led with this config and template, the newest
-        first. Numbers up to `after` are ignored, because a fresh start was asked for then.
+    def led_before(self, config: Config, template: Job, origin: Origin, *, after: int) -> list[int]:
+        """List the experiments that this peer has led with this config, template and origin, the
+        newest first. Numbers up to `after` are ignored, because a fresh start was asked for then.
         """
         digest = template_digest(template)
         return [
             number
             for number, known in self.newest_first()
             if known.template_digest == digest and are_equal(known.config, config)
-            if number > after
+            if known.origin == origin and number > after
         ]
 
     def all_versions(self, number: int) -> list[str]:
         """Return the ids of the versions of all runs of an experiment, the oldest first."""
         versions = [version for run in self._known[number].versions.values() for version in run]
         return sorted(versions, key=lambda version: int(version.partition("-")[0]))
+
+    def config_of(self, version: str) -> Config:
+        """Return the config of a version; empty if it belongs to no experiment."""
+        for known in self._known.values():
+            if any(version in versions for versions in known.versions.values()):
+                return known.config
+        return {}
 
     def is_interrupted(self, number: int) -> bool:
         """Whether an experiment has a run that has not ended here."""

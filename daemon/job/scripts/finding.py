@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 import trio
 
@@ -39,6 +39,7 @@ from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments
+from daemon.job.scripts.parents import Origin
 from daemon.job.scripts.waits import ScriptWaits
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.script.runs.config_values import Config, are_equal, config_in_words, run_in_words
@@ -65,6 +66,11 @@ IS_PLAIN = (
     " script as {leader}"
 )
 INTERRUPTED = "{}. When training may go on, start the script again"
+NEEDS_CONFIG = (
+    "{} needs a script that declares its hyperparameters before gossipd.attach, as in:"
+    " config = gossipd.config(lr=0.01)"
+)
+OTHER_VALUES = "its parent was trained with {}, and this run has {}"
 EDITED = "the script's code has changed since its last run with these values, so a new run begins"
 
 
@@ -86,6 +92,7 @@ class Request:
       has not attached yet.
     - `fresh_after`: with --fresh, the job's version when the script started; otherwise None.
     - `code`: the keyed hash of the script's code (`daemon.job.state.run_code`); '' if unknown.
+    - `origin`: from which model the leader's experiment is to begin.
     """
 
     name: str
@@ -93,6 +100,7 @@ class Request:
     experiment: int | None = None
     fresh_after: int | None = None
     code: str = ""
+    origin: Origin = field(default_factory=Origin)
 
     @property
     def is_plain(self) -> bool:
@@ -253,6 +261,8 @@ class RunFinder:
         return answer
 
     async def _find(self, request: Request, *, leads: bool) -> Answer:
+        if request.is_plain and request.origin.parent:
+            return Answer(Action.REFUSE, NEEDS_CONFIG.format("--from"))
         if request.is_plain:
             return await self._find_plain(request, leads=leads)
         if reason := self.why_no_experiments():
@@ -323,7 +333,9 @@ class RunFinder:
         after_version = request.fresh_after or 0
         if posted is not None and _asks_for_fresh_start(posted.job):
             after_version = posted.version
-        earlier = experiments.led_before(request.config, self._template(), after=after_version)
+        earlier = experiments.led_before(
+            request.config, self._template(), request.origin, after=after_version
+        )
         for number in earlier:
             if not experiments.is_edited(experiments.all_versions(number), request.code):
                 return await self._lead_experiment(request, number)
@@ -331,18 +343,43 @@ class RunFinder:
             answer = await self._lead_experiment(request, earlier[0])
             return replace(answer, is_edited=answer.action is not Action.REFUSE)
         answer = await self._lead_experiment(request, 1 if posted is None else posted.version + 1)
-        return replace(answer, notes=(EDITED,) if earlier and answer.job else ())
+        if answer.action is not Action.SUBMIT:
+            return answer
+        notes = [EDITED] if earlier else []
+        return replace(answer, notes=(*notes, *self._differences_to_parent(request)))
+
+    def _differences_to_parent(self, request: Request) -> list[str]:
+        """Name the hyperparameters in which a new run differs from its parent. They may change what
+        the model's weights mean, as LoRA's alpha does."""
+        before = self._experiments.config_of(request.origin.parent)
+        keys = [key for key in before if before[key] != request.config.get(key, before[key])]
+        if not keys:
+            return []
+        old = config_in_words({key: before[key] for key in keys})
+        return [
+            OTHER_VALUES.format(old, config_in_words({key: request.config[key] for key in keys}))
+        ]
 
     async def _lead_experiment(self, request: Request, number: int) -> Answer:
         posted = self._board.posted
         template = self._template()
-        wanted = Experiment(number, request.config, request.name)
+        origin = request.origin
+        wanted = Experiment(
+            number,
+            request.config,
+            request.name,
+            parent=origin.parent,
+            parent_best=origin.parent_best,
+            parent_sha256=origin.parent_sha256,
+        )
         if (answer := self._known_run(wanted) or self._refusal_to_skip(request)) is not None:
             return answer
         # With start = "continue", an interrupted run keeps its model. A new run still starts from
-        # new weights, because a run of an experiment continues only its own earlier versions
+        # new weights or from its parent's, because a run of an experiment continues no other run
         # (`daemon.job.training.checkpoint_folders`).
         training = replace(template.training, start="continue")
+        if origin.evaluates:
+            training = replace(training, rounds=0)
         job = replace(template, training=training, experiment=wanted)
         is_current_experiment = posted is not None and posted.job.experiment.number == number
         return await self._submit(

@@ -16,6 +16,7 @@ Rules kept here:
 - the owners are fixed at the run's end. What they tell later still completes their entries, until
   the next run begins. But a missing owner stays missing, because it may have trained another model
   meanwhile;
+- in a run without rounds, an owner is missing unless it has evaluated the model;
 - another owner's evaluation score is entered only if it was measured on the same final model as
   this peer's. Once entered, it stays.
 """
@@ -30,6 +31,7 @@ from dataclasses import dataclass
 import msgspec
 import trio
 
+from daemon.job.life import Activity, State
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.notices import Notices
 from daemon.job.scripts.scores import SharedScores
@@ -62,6 +64,9 @@ FEW_REPEATS = 4
 MAX_OWNERS = 200  # overflow rule: with more owners, the missing owners are entered first
 # A guess at how much later than this peer the others have evaluated their final models.
 LAST_NOTICES_S = 5.0
+# As long as a learner waits for its script's evaluation.
+EVALUATION_S = 600.0
+NOT_IN_TIME = "its script did not come in time"
 HAS_LEFT = "its daemon has stopped"
 IS_AWAY = "its daemon does not answer"
 WAS_ALONE = "its updates reached no partner"
@@ -209,6 +214,31 @@ class RunOwners:
             self._notices.publish(STEPS_SHARE, steps_fraction or 0.0, run=self._run, at_once=True)
         return why_withheld
 
+    async def until_all_have_evaluated(self) -> None:
+        """In a run without rounds, wait for the expected members' scores. A script that has not
+        attached gets `training.start_wait_s`, as it would before a first round."""
+        local = self._local
+        attached_until = trio.current_time() + self._job.training.start_wait_s
+        with trio.move_on_at(attached_until + EVALUATION_S):
+            while True:
+                self._note_expected()
+                awaited = local.members.expected - self._have_posted()
+                is_late = trio.current_time() >= attached_until
+                if is_late:
+                    awaited &= local.members.ready
+                if not awaited:
+                    return
+                reason = f"the scores of {local.names_of(awaited)} have not come yet"
+                with (
+                    local.doing(Activity(State.WAITING, reason)),
+                    trio.move_on_at(math.inf if is_late else attached_until),
+                ):
+                    await local.news()
+
+    def _have_posted(self) -> set[str]:
+        """Return the members that have called `post`."""
+        return {self._me, *self._notices.read(STEPS_SHARE, self._run)}
+
     async def enter(self, repeats: int) -> None:
         """Store the owners of the finished run, after a short wait for their last notices.
         `repeats` says how often this peer has repeated its last round alone.
@@ -289,8 +319,7 @@ class RunOwners:
         local = self._local
         # A member sends UNMIXED with its final model, and STEPS_SHARE in `post`.
         ending = self._notices.read(UNMIXED, self._run).keys() & local.trainers.live_others()
-        have_posted = self._notices.read(STEPS_SHARE, self._run).keys()
-        return ending - have_posted - local.members.left_out
+        return ending - self._have_posted() - local.members.left_out
 
     def _note_reasons(self) -> None:
         """Remember the reason of each member that has newly stopped training. Later reasons during
@@ -323,7 +352,10 @@ class RunOwners:
         # `replace` without changes makes a copy.
         owners = [msgspec.structs.replace(owner) for owner in outcome.owners] or new
         with_repeats = min(outcome.round + self._added_rounds, self._job.training.rounds)
-        self._count_and_mark_missing(owners, max(outcome.trained_rounds, with_repeats))
+        if self._job.training.rounds:
+            self._count_and_mark_missing(owners, max(outcome.trained_rounds, with_repeats))
+        else:
+            self._mark_not_evaluated(owners)
         scores = self._notices.read(SCORES, self._run)
         steps_fractions = self._notices.read(STEPS_SHARE, self._run)
         for owner in owners:
@@ -339,6 +371,17 @@ class RunOwners:
         is_known = self._local.overlay.members.get(peer) is not None
         name = self._local.name_of(peer)
         return name if is_known else self._expected.get(peer, name)
+
+    def _mark_not_evaluated(self, owners: list[Owner]) -> None:
+        """Set `missing` in a run without rounds. An owner that evaluates later is no longer so."""
+        have_posted = self._have_posted()
+        current_reasons = self._current_reasons()
+        for owner in owners:
+            if owner.peer in have_posted:
+                owner.missing = ""
+            elif not owner.missing:
+                is_live = self._local.overlay.members.is_live(owner.peer)
+                owner.missing = current_reasons.get(owner.peer, NOT_IN_TIME if is_live else IS_AWAY)
 
     def _count_and_mark_missing(self, owners: list[Owner], last_round: int) -> None:
         """Set each owner's `rounds`. If they are too few, set its `missing` to the reason."""

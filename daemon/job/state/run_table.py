@@ -128,13 +128,17 @@ class Outcome(msgspec.Struct, kw_only=True):
         """Say who was missing, and why; '' if no owner was."""
         missing = [owner for owner in self.owners if owner.missing]
         clauses = [
-            f"{owner.name} took part in {owner.rounds or 'none'} of {self.trained_rounds} rounds"
-            f" ({owner.missing})"
+            f"{owner.name} {self._part_of(owner)} ({owner.missing})"
             for owner in missing[:MAX_NAMED]
         ]
         if len(missing) > MAX_NAMED:
             clauses.append(f"and {len(missing) - MAX_NAMED} more in too few")
         return ", ".join(clauses)
+
+    def _part_of(self, owner: Owner) -> str:
+        if not self.trained_rounds:
+            return "took no part"
+        return f"took part in {owner.rounds or 'none'} of {self.trained_rounds} rounds"
 
 
 class RunTable:

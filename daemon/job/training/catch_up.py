@@ -96,10 +96,7 @@ class CatchUp:
         elif not own_state.trained and self._job.trains_script:
             await self._first_weights.choose(bootstrapper.join)
         elif self._continued_run:
-            await self._first_weights.on_replaced(
-                f"this peer's model of run {self._continued_run}. To start anew, submit the job"
-                " with --fresh"
-            )
+            await self._first_weights.on_continued(self._continued_run, "this peer's model")
 
     def peers_to_follow(self) -> tuple[str, ...]:
         """Return the neighbours to whose round this peer has to jump now. In async mode, rounds

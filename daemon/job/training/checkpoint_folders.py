@@ -5,7 +5,7 @@ All lists of `runs` are in the order of `saved_runs`: the most recently saved ru
 Rules kept here:
 - every run keeps its last checkpoint until the owner deletes it; only the current run keeps two.
   `daemon.job.training.retention` decides whether a checkpoint keeps its optimizer state;
-- a run of a script's experiment continues only an earlier version of that same run;
+- a run of a script's experiment continues only an earlier version of that same run, or its parent;
 - a run with secure aggregation may start from an earlier model only if that is a joint model,
   because a member's own model must stay secret.
 """
@@ -224,6 +224,8 @@ def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
     """
     if saved.run == run:
         return False
+    if saved.run == job.experiment.parent:
+        return True
     earlier = saved.job
     if job.training.start != "fresh":
         return _is_same_run_of_experiment(job, earlier) and _has_same_inputs(job, earlier)

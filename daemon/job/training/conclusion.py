@@ -13,7 +13,7 @@ import trio
 
 from daemon.job.best.joint_choice import JointChoice
 from daemon.job.exchange.interface import Exchange, Setup
-from daemon.job.life import Activity, State
+from daemon.job.life import TRAINING, Activity, State
 from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
 from daemon.job.monitors.monitors import Monitors
@@ -38,6 +38,7 @@ from learner.protocol.messages import (
 )
 
 TAKEN = "the model is that of peers that have ended separately, with more training"
+ONLY_EVALUATED = "this run only evaluates its parent's model, and takes no step"
 NOT_SAVED = "the daemon could not save this run's final model, so save it in your script"
 LAST_COMPLETE = (
     "the model of round {round}, when an owner had just stopped, may be better:"
@@ -99,6 +100,8 @@ class Conclusion:
         """
         job = self._job
         progress = self._local.progress
+        if not job.training.rounds:
+            self._stage.change(TRAINING)  # neighbours fetch no model from a peer that is starting
         evaluation = await evaluate_last(self._local, self._learner)
         # For a script's run, this stores the final metrics, and later the model's hashes.
         final_figures = self._monitors.final_figures
@@ -138,12 +141,16 @@ class Conclusion:
         why_withheld = self._owners.post()
         if self._exchange.is_all_or_nothing or self._local.ends_with_merge(job):
             await self._one_model.until_confirmed()  # a short wait for the others' hashes
+        if not job.training.rounds and not self._has_entered_owners():
+            await self._owners.until_all_have_evaluated()
         best_lines = await self._joint_choice.conclude()
         await self._owners.enter(self._one_model.repeats)  # stores who has trained the run
         self._last_complete.on_end()  # enters that saved model into the outcome, or deletes it
 
         rounds = self._final_models.trained_rounds()
         end_text = reason or f"{rounds} of {job.training.rounds} rounds are done"
+        if not job.training.rounds:
+            end_text = ONLY_EVALUATED
         if differences := self._final_models.differences(job):
             end_text = f"{end_text}; {differences}"
         if progress.health.drops:  # metrics that have collapsed during training
@@ -156,6 +163,10 @@ class Conclusion:
         for line in filter(None, lines):
             await self._learner.call(TellScript("say", line), ScriptTold)
         await self._learner.call(TellScript("finish", end_text), ScriptTold)
+
+    def _has_entered_owners(self) -> bool:
+        outcome = self._local.run_table.outcome_of(self._run)
+        return outcome is not None and bool(outcome.owners)
 
     def _warnings_of(self, outcome: Outcome) -> list[str]:
         """Return the warnings that a script's owner must see before using the run's model."""

@@ -17,6 +17,8 @@ Rules kept here:
   or pretrained model, fetches nothing. It never sends the hash of weights that it discards;
 - with differential privacy or secure aggregation, no hash is sent and all peers fetch. A peer that
   skipped the fetch would reveal that it has the donor's weights;
+- a run with a parent never begins from a script's own weights. A peer that lacks the parent's model
+  waits for a donor, and is refused if none can come;
 - a script whose weights are replaced is told whose weights it got, and the status says so.
 """
 
@@ -45,6 +47,11 @@ RETRY_S = 1.0
 MAX_NAMED = 3  # members in a sentence
 STORED = "first_weights"  # the store's key for the status text about the first weights
 SILENT_WAIT = ""  # in place of a reason: wait, but show no reason in the status
+WAITS_FOR_PARENT = "waiting for a neighbour that has the model of the run's parent"
+LACKS_PARENT = (
+    "this run begins from the model of run {}, which is not stored here or has other layers than"
+    " this script's. Use that run's script and values; gossipctl job runs shows them"
+)
 # States of a leader whose script may still attach.
 EXPECTED = (State.IDLE, State.STARTING, State.NO_SCRIPT, State.FAILED)
 
@@ -95,7 +102,13 @@ class FirstWeights:
         # Tell the neighbours that this peer's script is attached. They see that from the layout in
         # the state, which is empty without a script.
         local.send_state()
-        if self._job.robust.active and self._job.robust.liars:
+        trusts_no_donor = self._job.robust.active and self._job.robust.liars
+        parent = self._job.experiment.parent
+        if parent and (trusts_no_donor or self._leader == self._me):
+            reason = LACKS_PARENT.format(parent)
+            await self._learner.call(TellScript("refuse", reason), ScriptTold)
+            raise LearnerFailed("layout", reason)
+        if trusts_no_donor:
             self._keep_own_weights(sha256="")  # any donor could be Byzantine
             return
         own_sha256 = await self._hash()
@@ -118,8 +131,10 @@ class FirstWeights:
             wait_reason = self._why_wait(trio.current_time() - began)
             if is_all_or_nothing and not wait_reason:
                 wait_reason = self._why_not_joint_yet(donors) or wait_reason
-            if wait_reason is None:
+            if wait_reason is None and not parent:
                 break
+            if wait_reason is None:
+                wait_reason = WAITS_FOR_PARENT
             is_starting = local.progress.state is State.STARTING
             activity = Activity(State.STARTING, wait_reason) if is_starting else None
             with local.doing(activity), trio.move_on_after(RETRY_S):
@@ -153,6 +168,17 @@ class FirstWeights:
         more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
         when = f"after round {round}" if round else "of an earlier run"
         await self.on_replaced(f"the model {when}, from {', '.join(names[:MAX_NAMED])}{more}")
+
+    async def on_continued(self, run: str, model: str) -> None:
+        """Tell the script and the status that the learner has a `model` of an earlier run."""
+        experiment = self._job.experiment
+        if run == experiment.parent:
+            which = "best" if experiment.parent_best else "last"
+            await self.on_replaced(f"the {which} model of run {run}")
+        else:
+            await self.on_replaced(
+                f"{model} of run {run}. To start anew, submit the job with --fresh"
+            )
 
     async def on_replaced(self, by: str) -> None:
         """Tell the script and the status that the weights are replaced `by`, for example, "those of

@@ -51,10 +51,7 @@ class JointModel:
             if not own_state.trained and self._job.trains_script:
                 await self._first_weights.choose(self._take, is_all_or_nothing=True)
             elif self._continued_run:
-                await self._first_weights.on_replaced(
-                    f"the joint model of run {self._continued_run}. To start anew, submit the job"
-                    " with --fresh"
-                )
+                await self._first_weights.on_continued(self._continued_run, "the joint model")
         await self._exchange.take_up_model()  # tells the others which model this peer has
 
     async def _take_later_model(self, own_state: TrainState) -> bool:

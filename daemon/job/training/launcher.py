@@ -25,6 +25,7 @@ from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.processes.reach import reach_of
 from daemon.job.processes.script_process import ScriptProcess
 from daemon.job.round.counter import RoundCounter
+from daemon.job.scripts import parents
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.status_keeper import Scope
@@ -114,7 +115,9 @@ class Launcher:
         # `related_runs` limits the search in an experiment, which may have many runs.
         related_runs = self._experiments.related_versions(posted.job, also=self._last_run)
         runs = await self._store.in_thread(saved_runs, self._config.data_dir, related_runs)
-        continuable = await configuration.continuable(posted, runs)
+        parent = await self._stored_parent(posted, runs)
+        others = [saved for saved in runs if saved.run != posted.job.experiment.parent]
+        continuable = await configuration.continuable(posted, [*others, *filter(None, [parent])])
         gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
         trained_rounds = trained_before(posted.job, continuable, run=posted.run, gave_way=gave_way)
         RoundCounter.expect_model(progress.position, trained=trained_rounds)
@@ -144,6 +147,8 @@ class Launcher:
                     # Delete older checkpoints only now. If the newest checkpoint is damaged, the
                     # learner loads an older checkpoint.
                     await self._store.in_thread(drop_older_checkpoints, runs, posted.run)
+                    if parent is not None:
+                        await self._store.in_thread(parents.drop_copy, parent)
                     self._last_run = posted.run
                     nursery.start_soon(self._extension.compute, learner)
                     await self.current.train()
@@ -156,6 +161,15 @@ class Launcher:
                     progress.is_ready = False
         finally:
             progress.learner_pid = None
+
+    async def _stored_parent(self, posted: PostedJob, runs: list[SavedRun]) -> SavedRun | None:
+        """Return the parent's checkpoint, if the run has a parent and no checkpoint yet."""
+        has_checkpoint = any(saved.run == posted.run and saved.newest for saved in runs)
+        if has_checkpoint or not posted.job.experiment.parent:
+            return None
+        return await trio.to_thread.run_sync(
+            parents.stored_parent, self._local.run_table, self._config.data_dir, posted.job
+        )
 
     async def _load(
         self,

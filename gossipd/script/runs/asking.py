@@ -8,6 +8,7 @@ not lose its progress. The run's record shows the edit.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import sys
 from typing import TYPE_CHECKING, Any
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from gossipd.client import ControlError, Target, call
 from gossipd.script.runs.code import own_digest
 from gossipd.script.runs.config import fresh_after
-from gossipd.script.runs.config_values import FRESH, Config
+from gossipd.script.runs.config_values import FRESH, START, Config
 from gossipd.script.terminal import say
 from gossipd.system.console import can_ask
 
@@ -55,6 +56,8 @@ def _call(target: Target, name: str, config: Config, experiment: int | None) -> 
         "experiment": experiment,
         "fresh_after": fresh_after(),
     }
+    if start := os.environ.get(START):
+        params["start"] = json.loads(start)
     try:
         return call(target, "script.find_run", params | {"digest": own_digest()})
     except ControlError as error:

@@ -71,7 +71,8 @@ class _ScriptJob:
         training = dict(job["training"])
         for key, default in DEFAULT_LENGTH.items():
             value = training.pop(key)
-            if self.written_length:
+            # A run without rounds only evaluates its parent's model, and stays so.
+            if value and self.written_length:
                 value = self.written_length[key]
             elif value == default:  # without a template, a default counts as left open
                 value = None

@@ -34,6 +34,7 @@
  * @property {Record<string, unknown>} config
  * @property {Record<string, unknown>} settings
  * @property {string} [code]
+ * @property {{ run: string, number: number | null, is_best: boolean } | null} [parent]
  * @property {number | null} experiment
  * @property {number} repeat
  * @property {number | null} at

@@ -206,6 +206,7 @@ function columnsOf(runs) {
   for (const [key, values] of differingSettings(runs)) {
     columns.push({ id: `config.${key}`, title: key, cells: values.map(settingCell) });
   }
+  if (runs.some((run) => run.parent)) add("parent", "From", parentCell);
   if (new Set(runs.map((run) => run.code).filter(Boolean)).size > 1) {
     add("code", "Code", (run) => plainCell(run.code?.slice(0, CODE_DIGITS) || null));
   }
@@ -219,6 +220,12 @@ function columnsOf(runs) {
   }
   add("at", "Time", ({ at }) => ({ value: at, text: at ? TIME.format(1000 * at) : NOTHING }));
   return columns;
+}
+
+/** @param {Run} run */
+function parentCell({ parent }) {
+  if (!parent) return plainCell(null);
+  return plainCell(`${parent.number ?? parent.run}${parent.is_best ? ", best" : ""}`);
 }
 
 /**

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import Any
 
 from gossipd.script.runs.config_values import run_in_words, why_no_config, why_no_text
 from learner.schema import Problem, setting
 
-EXPERIMENTS_SINCE = 21  # the protocol version
+# The protocol versions that have added the section, and parents.
+EXPERIMENTS_SINCE = 21
+PARENTS_SINCE = 26
+VERSION_ID = "[0-9]{1,20}-[0-9a-f]{16}"
+SHA256 = "[0-9a-f]{64}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,14 +31,29 @@ class Experiment:
     )
     config: dict[str, Any] = setting({}, "the values of gossipd.config", since=EXPERIMENTS_SINCE)
     run: str = setting("", "the name in gossipd.attach(run=…)", since=EXPERIMENTS_SINCE)
+    parent: str = setting(
+        "", "the id of the run from whose model this one begins", since=PARENTS_SINCE
+    )
+    parent_best: bool = setting(
+        False, "whether that is its best model, and not its last one", since=PARENTS_SINCE
+    )
+    parent_sha256: str = setting("", "the hash of that model", since=PARENTS_SINCE)
 
     def __str__(self) -> str:
         return run_in_words(self.run, self.config)
 
 
-def check_experiment(experiment: Experiment, source: str, *, trains_script: bool) -> list[Problem]:
-    """List what is wrong with the section."""
+def check_experiment(
+    experiment: Experiment, source: str, *, trains_script: bool, rounds: int
+) -> list[Problem]:
+    """List what is wrong with the section, and with the job's number of `rounds` beside it."""
     problems = []
+    parent = f"{experiment.parent} {experiment.parent_sha256}"
+    if parent != " " and not re.fullmatch(f"{VERSION_ID} {SHA256}", parent):
+        hint = "leave it out, and write gossipd run --from RUN"
+        problems.append(Problem(source, "experiment.parent", "is no run's id with a hash", hint))
+    if not rounds and not experiment.parent:
+        problems.append(Problem(source, "training.rounds", "must be at least 1, not 0"))
     if reason := why_no_config(experiment.config):
         problems.append(Problem(source, "experiment.config", reason))
     if reason := why_no_text(experiment.run):

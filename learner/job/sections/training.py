@@ -17,7 +17,13 @@ class Training:
         " no peer waits for another",
         choices=("sync", "async"),
     )
-    rounds: int = setting(100, "number of rounds", minimum=1, maximum=100_000_000, continues=True)
+    rounds: int = setting(
+        100,
+        "number of rounds; 0 only by gossipd run --evaluate",
+        minimum=0,
+        maximum=100_000_000,
+        continues=True,
+    )
     merge: str = setting(
         "",
         "end: after the last round, peers average their models until all have the same one; never:"

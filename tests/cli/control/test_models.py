@@ -76,8 +76,3 @@ def test_an_evaluation_shows_its_metrics_beside_the_constant_answer():
 
 def test_an_evaluation_of_a_script_has_no_constant_answer():
     assert evaluated({"round": 1, "figures": {"dice": 0.5}}).endswith("MODEL\ndice    0.500")
-
-
-def test_an_evaluation_without_any_score_says_why():
-    assert evaluated({"round": 1, "accuracy": None}).startswith("round  1\n\nNothing was evaluated")
-    assert "Nothing" not in evaluated({"round": 1, "accuracy": 0.0})

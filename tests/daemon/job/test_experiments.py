@@ -8,8 +8,10 @@ import pytest
 from daemon.job.members import Members, Network, Reports, members_of
 from daemon.job.posting.consent import Approval
 from daemon.job.posting.posted_job import PostedJob
+from daemon.job.privacy.ancestors import ancestors
 from daemon.job.scripts.experiments import template_digest
 from daemon.job.state.messages import Proof
+from daemon.job.state.run_table import job_key
 from daemon.job.training.checkpoint_folders import SavedRun, earlier_runs
 from daemon.job.training.defaults import Choice
 from daemon.job.training.templates import template_of
@@ -29,6 +31,11 @@ def script_job(**table):
 def run_of(name="a", *, number=1, config=None, **table):
     experiment = {"number": number, "run": name, "config": config or {"lr": 1}}
     return script_job(experiment=experiment, **table)
+
+
+def child_of(parent):
+    experiment = replace(run_of().experiment, number=2, parent=parent, parent_sha256="0" * 64)
+    return replace(run_of(), experiment=experiment)
 
 
 def posted(job, version=2):
@@ -63,6 +70,7 @@ def test_a_run_takes_only_its_own_earlier_model(earlier, job, continues):
         (run_of(), run_of("b", config={"lr": True}), False),
         (run_of(), run_of("b", gossip={"topology": "star"}), False),
         (script_job(), run_of(), False),
+        (run_of(), child_of("1-0123456789abcdef"), False),
         (run_of(**PRIVATE), run_of("b", **PRIVATE), False),
     ],
 )
@@ -78,6 +86,9 @@ def test_an_approval_covers_the_other_runs_with_its_values(approved, job, is_cov
         {"number": 1, "run": "a\nb"},
         {"number": 1, "config": {"lr": [1]}},
         {"number": 1, "config": {"a.b": 1}},
+        {"number": 1, "parent": "../1-0123456789abcdef", "parent_sha256": "0" * 64},
+        {"number": 1, "parent": "1-0123456789abcdef", "parent_sha256": "../key"},
+        {"number": 1, "parent": "1-0123456789abcdef"},
     ],
 )
 def test_a_job_with_a_malformed_experiment_is_refused(experiment):
@@ -120,3 +131,14 @@ def test_a_member_is_expected_unless_it_says_that_it_will_not_train(code, is_exp
     network = Network(lambda peer: peer != "gone", other_learners={"bob", "without a script"})
     members = members_of(reports, network, before=Members(), now=0.0)
     assert members.expected == ({"bob"} if is_expected else set())
+
+
+def test_the_budget_of_a_run_counts_its_parents_even_if_their_models_came_from_a_neighbour():
+    first, second = "1-0123456789abcdef", "2-0123456789abcdef"
+    store = {job_key("3"): child_of(second).to_json(), job_key(second): child_of(first).to_json()}
+    assert ancestors(store, "3") == {first, second}
+
+
+def test_only_a_run_with_a_parent_may_have_no_rounds():
+    with pytest.raises(SchemaError, match=r"training\.rounds: must be at least 1"):
+        run_of(training={"rounds": 0})
