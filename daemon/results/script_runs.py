@@ -76,8 +76,12 @@ class _Settings(dict[str, Any]):
 
     def __init__(self, job_text: str) -> None:
         settings = flat(json.loads(job_text or "{}"))
-        # The dict is still empty here, so `self[key]` is the default.
-        super().__init__({key: value for key, value in settings.items() if value != self[key]})
+        defaults = _defaults()
+        super().__init__(
+            (key, value)
+            for key, value in settings.items()
+            if key not in defaults or value != defaults[key]  # a config's value may be None
+        )
 
     def __missing__(self, key: str) -> Any:
         return _defaults().get(key)

@@ -48,7 +48,7 @@ class ScriptRun(TypedDict, total=False):
 
     row: Annotated[int | None, "1, 2, 3 … as runs have trained here; null if it has not yet"]
     name: Annotated[str, "as in gossipd.attach(run=…), or ''"]
-    config: Annotated[dict[str, bool | int | float | str], "the values of gossipd.config"]
+    config: Annotated[dict[str, Any], "the values of gossipd.config"]
     code: Annotated[str, "the keyed hash of this peer's script and its modules; '' if unknown"]
     settings: Annotated[dict[str, Any], "the job's settings that differ between the rows, by key"]
     algorithm_revision: Annotated[

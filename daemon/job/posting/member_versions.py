@@ -21,11 +21,13 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import Program
 from daemon.job.state.topics import PROGRAM
 from daemon.version import VERSION
+from gossipd.script.runs.config_values import is_scalar
 from learner.job.settings import Job
 from learner.schema import declared
 from overlay.wire.messages import OLDEST_RELEASE, OLDEST_VERSION
 
 DIRECTIONS_SINCE = 26  # the protocol version that added the "+" in `training.best_by`
+LISTS_SINCE = 26  # and the one that added lists and None in a script's config
 TOO_OLD = f"its gossipd is too old for this job, which needs an upgrade to {VERSION} or later"
 
 
@@ -43,6 +45,9 @@ def unknown_to(version: int, job: Job) -> list[str]:
                 unknown.append(f"{setting.name}={choice}")
     if version < DIRECTIONS_SINCE and job.training.best_by.startswith("+"):
         unknown.append(f"training.best_by={job.training.best_by}")
+    if version < LISTS_SINCE:
+        config = job.experiment.config
+        unknown += [f"a list or None for {key}" for key in config if not is_scalar(config[key])]
     return unknown
 
 

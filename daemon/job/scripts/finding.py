@@ -207,7 +207,7 @@ class RunFinder:
             stored = self._experiments.newest_first()
             candidates += [(number, known.config) for number, known in stored]
         for number, config in candidates:
-            is_wanted = all(config.get(key) == value for key, value in values.items())
+            is_wanted = all(key in config and config[key] == value for key, value in values.items())
             if not is_wanted or self._is_before_fresh(number, fresh_after):
                 continue
             if reason := self._why_not_given(number, posted):

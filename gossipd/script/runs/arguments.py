@@ -35,7 +35,11 @@ class Positional:
         """Write the `chosen` values into the namespace, and print which of the script's values they
         replace. `source` says where they come from, such as "--set"; with '', nothing is printed.
         """
-        replaced = {key: value for key, value in self.values.items() if chosen[key] != value}
+        own = {
+            key: list(value) if isinstance(value, tuple) else value
+            for key, value in self.values.items()
+        }
+        replaced = {key: value for key, value in own.items() if chosen[key] != value}
         for key in self.values:
             setattr(self.namespace, key, chosen[key])
         if replaced and source:
@@ -72,6 +76,4 @@ def read_positional(arguments: Sequence[Any]) -> Positional:
                 else f"they have: {', '.join(known)}"
             )
             raise TypeError(f"gossipd.config: the script's arguments have no {key!r}; {hint}")
-        if known[key] is None:  # the type decides how `--set` and the leader's value are read
-            raise TypeError(f"gossipd.config: the argument {key!r} is None; give it a default")
     return Positional(data_dir, namespace, {key: known[key] for key in keys})

@@ -4,7 +4,8 @@ The defaults in the leader's script, and its flags `gossipd run --set`, give the
 gets them from the job. The daemon numbers the experiments from 1.
 
 Rules kept here:
-- a script gets values only under the keys that it declares, and of its defaults' types;
+- a script gets values only under the keys that it declares, and of its defaults' types. A default
+  of None stands for any type, and the leader may give None for any default;
 - the call changes nothing at the daemon, so a program may import a script that makes it;
 - a child process that makes the same call, such as a worker of a DataLoader, gets the same values;
 - a child of `multiprocessing` that makes no call attaches with its parent's values, whether it was
@@ -13,6 +14,8 @@ Rules kept here:
 
 from __future__ import annotations
 
+import contextlib
+import copy
 import difflib
 import json
 import multiprocessing
@@ -33,6 +36,7 @@ from gossipd.script.runs.config_values import (
     FRESH,
     SET,
     Config,
+    Scalar,
     Value,
     config_in_words,
     why_no_config,
@@ -54,7 +58,14 @@ FOR_NEXT_EXPERIMENT = (
 )
 FOR_STARTING_LEADER = "the leader's script is starting; its values come when it attaches"
 TRUTH_VALUES = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
-TYPE_NAMES = {bool: "true or false", int: "an integer", float: "a number", str: "a text"}
+TYPE_NAMES = {
+    bool: "true or false",
+    int: "an integer",
+    float: "a number",
+    str: "a text",
+    list: "a list",
+}
+NONE_TEXTS = ("None", "null")
 
 
 @dataclass
@@ -82,9 +93,10 @@ _gives_up_at: dict[int, float] = {}
 def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[str, Any]:
     """Declare the script's settings, and return them with the values of its experiment.
 
-    `defaults` are numbers, truth values and short texts. At the leader, `gossipd run --set lr=0.03`
-    changes one; other values begin another experiment. Another peer's script gets the leader's
-    values, and waits until there are some. Without a daemon, the script gets its own.
+    `defaults` are numbers, truth values, short texts, lists of these, or None. A tuple becomes a
+    list. At the leader, `gossipd run --set lr=0.03` changes one; other values begin another
+    experiment. Another peer's script gets the leader's values, and waits until there are some.
+    Without a daemon, the script gets its own.
 
     `config(args, "lr", "epochs")` takes these defaults from argparse's namespace, and also sets the
     experiment's values there. `data_dir` is the daemon's data directory, as in `gossipd.attach`. It
@@ -120,6 +132,7 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     chosen = declared | flag_values | {key: _widened(values[key], declared[key]) for key in values}
     # Write the values into the namespace. With a `source`, this prints those that it replaces.
     source = "the leader's experiment" if followed else "--set"
+    chosen = copy.deepcopy(chosen)  # the script may change a list, and must still find its run
     positional.set_values(chosen, source="" if inherited else source)
     return chosen
 
@@ -169,6 +182,12 @@ def why_await_next_experiment(answer: ExperimentStanding) -> str:
 
 
 def _as_builtin(key: str, value: Any) -> Value:
+    if isinstance(value, list | tuple):
+        return [_as_scalar(f"{key}[{place}]", item) for place, item in enumerate(value)]
+    return None if value is None else _as_scalar(key, value)
+
+
+def _as_scalar(key: str, value: Any) -> Scalar:
     """Convert a default to a built-in type: it may be NumPy's."""
     if isinstance(value, bool):
         return value
@@ -180,7 +199,7 @@ def _as_builtin(key: str, value: Any) -> Value:
         return float(value)
     raise TypeError(
         f"gossipd.config: {key} is a {type(value).__name__}, but must be a number, a truth value or"
-        ' a short text. Write a list as a text, such as "64,32", and split it in the script'
+        " a short text. A list of these, and None, are possible too"
     )
 
 
@@ -196,16 +215,68 @@ def _values_from_flags(declared: Config) -> Config:
                 else f"it has: {', '.join(declared)}"
             )
             raise wrong_flag(f"--set {key}: the script's gossipd.config has no such key; {hint}")
-        kind = type(declared[key])
         try:
-            values[key] = TRUTH_VALUES[text.lower()] if kind is bool else kind(text)
+            values[key] = _from_text(text, declared[key])
         except (KeyError, ValueError):
             default = f"because its default is {declared[key]!r}"
-            reason = f"--set {key}={text}: it must be {TYPE_NAMES[kind]}, {default}"
+            reason = f"--set {key}={text}: it must be {_type_name(declared[key])}, {default}"
             raise wrong_flag(reason) from None
     if reason := why_no_config(values):
         raise wrong_flag(f"--set: {reason}")
     return values
+
+
+def _from_text(text: str, default: Value) -> Value:
+    """Read the value of a flag like `default`. A list is JSON, or has commas between its items.
+
+    Raises KeyError or ValueError."""
+    if isinstance(default, str):
+        return text
+    if text in NONE_TEXTS:
+        return None
+    if text.startswith("[") and (default is None or isinstance(default, list)):
+        items: Value = json.loads(text)
+        if not _fits(items, default):
+            raise ValueError("its items have another type")
+        return _widened(items, default)
+    if isinstance(default, list):
+        words = [word.strip() for word in text.split(",")] if text else []
+        return [_scalar_from_text(word, _typical_item(default)) for word in words]
+    return _scalar_from_text(text, default)
+
+
+def _scalar_from_text(text: str, default: Scalar | None) -> Scalar:
+    """Without a `default`, the text's form decides the type. Raises KeyError or ValueError."""
+    if isinstance(default, bool):
+        return TRUTH_VALUES[text.lower()]
+    if default is not None:
+        return type(default)(text)
+    if text.lower() in ("true", "false"):
+        return TRUTH_VALUES[text.lower()]
+    for kind in (int, float):
+        with contextlib.suppress(ValueError):
+            return kind(text)
+    return text
+
+
+def _typical_item(default: list[Scalar]) -> Scalar | None:
+    """Return an item with the type of all items; None if there is no such type."""
+    return default[0] if len(set(map(type, default))) == 1 else None
+
+
+def _type_name(default: Value) -> str:
+    if isinstance(default, list) and (item := _typical_item(default)) is not None:
+        return f"a list, each item {TYPE_NAMES[type(item)]}"
+    return TYPE_NAMES.get(type(default), 'a value, or a list such as ["a", "b"]')
+
+
+def _fits(value: Value, default: Value) -> bool:
+    """Whether a script with this default may get the value."""
+    if value is None or default is None:
+        return True
+    if isinstance(value, list) and isinstance(default, list):
+        return all(_fits(item, _typical_item(default)) for item in value)
+    return type(_widened(value, default)) is type(default)
 
 
 def _inherited_config(call_key: str | None = None) -> tuple[int, Config] | None:
@@ -263,16 +334,19 @@ def _check_leader_values(values: Config, declared: Config) -> None:
                 f"the leader's experiment has {shown}, but this script's gossipd.config has no"
                 " such key. Use the same script as the leader"
             )
-        if type(_widened(value, declared[key])) is not type(declared[key]):
+        if not _fits(value, declared[key]):
             needs_float_default = type(value) is float and type(declared[key]) is int
             remedy = f", with the default {declared[key]}.0" if needs_float_default else ""
             raise Refused(
                 f"the leader's experiment has {shown}, but this script's gossipd.config takes"
-                f" {TYPE_NAMES[type(declared[key])]} there. Use the same script as the"
+                f" {_type_name(declared[key])} there. Use the same script as the"
                 f" leader{remedy}"
             )
 
 
 def _widened(value: Value, default: Value) -> Value:
-    """Convert an int to a float if the default is a float."""
+    """Convert an int to a float if the default is a float, also in a list."""
+    if isinstance(value, list) and isinstance(default, list):
+        has_floats = type(_typical_item(default)) is float
+        return [float(item) if has_floats and type(item) is int else item for item in value]
     return float(value) if type(value) is int and type(default) is float else value

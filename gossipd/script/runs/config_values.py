@@ -1,7 +1,8 @@
 """Checks and formats a run's config. Scripts, daemons and the checks of a job share these rules.
 
 The config travels inside the job, from the leader to the script of every other peer. So it holds
-only numbers, truth values and short texts, and never anything that could be executed.
+only numbers, truth values, short texts, short lists of these and None, and never anything that
+could be executed.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ from collections.abc import Mapping
 
 from gossipd.script.runs.credentials import without_credentials
 
-Value = bool | int | float | str
+Scalar = bool | int | float | str
+Value = Scalar | list[Scalar] | None
 Config = dict[str, Value]
 
 # The variables by which `gossipd run` passes its flags to the script.
@@ -20,10 +22,11 @@ SET = "GOSSIPD_SET"  # --set, as a JSON object of texts: {"lr": "0.03"}
 FRESH = "GOSSIPD_FRESH"  # --fresh, as the job's version at the start; 0 without a job
 START = "GOSSIPD_START"  # --from and the flags that go with it, as the result of script.prepare
 
-# With these limits, a config takes at most 7 kB of ASCII, and a job may have 16 kB.
+# With these limits, a config without lists takes at most 7 kB of ASCII, and a job may have 16 kB.
 MAX_KEYS = 48
 MAX_KEY = 40  # characters
 MAX_TEXT = 100  # characters, also of a run's name
+MAX_LIST = 300  # characters of its JSON
 MAX_INTEGER = 2**53  # JavaScript reads larger ones inexactly
 
 
@@ -48,7 +51,20 @@ def config_key(name: str) -> str:
     return name.replace("-", "_").replace(".", "_")
 
 
+def is_scalar(value: object) -> bool:
+    """Whether a value is neither a list nor None, so that the configs of 0.8.0 can have it."""
+    return isinstance(value, Scalar)
+
+
 def _why_no_value(value: object) -> str:
+    if not isinstance(value, list):
+        return "" if value is None else _why_no_scalar(value)
+    if reason := next(filter(None, map(_why_no_scalar, value)), ""):
+        return f"has an item that {reason}"
+    return f"has more than {MAX_LIST} characters" if len(json.dumps(value)) > MAX_LIST else ""
+
+
+def _why_no_scalar(value: object) -> str:
     if isinstance(value, str):
         return why_no_text(value)
     if isinstance(value, int):

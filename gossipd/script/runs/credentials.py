@@ -86,6 +86,8 @@ DOUBTFUL_TEXT = re.compile(r"\bsk-(?=\S*([A-Z]|\d[a-z]))[\w-]{20}|(?i:(^|[;\s])t
 
 def is_credential(key: str, value: object) -> bool:
     """Whether a value of a config is recognizably a password, a key or an access token."""
+    if isinstance(value, list):
+        return any(is_credential(key, item) for item in value)
     if not isinstance(value, str) or value.lower() in PLACEHOLDERS:
         return False
     if SECRET_TEXT.search(value):
@@ -103,6 +105,8 @@ def is_credential(key: str, value: object) -> bool:
 
 def is_doubtful(key: str, value: object) -> bool:
     """Whether a value of a config only might be a credential, which its owner has to say."""
+    if isinstance(value, list):
+        return any(is_doubtful(key, item) for item in value)
     name = _snake_case(key)
     names_secret = bool(SECRET_KEY.search(name) or LOGIN_KEY.search(name))
     if isinstance(value, int):

@@ -7,6 +7,7 @@ import pytest
 
 from daemon.job.members import Members, Network, Reports, members_of
 from daemon.job.posting.consent import Approval
+from daemon.job.posting.member_versions import unknown_to
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.privacy.ancestors import ancestors
 from daemon.job.scripts.experiments import template_digest
@@ -84,7 +85,7 @@ def test_an_approval_covers_the_other_runs_with_its_values(approved, job, is_cov
     [
         {"run": "a"},
         {"number": 1, "run": "a\nb"},
-        {"number": 1, "config": {"lr": [1]}},
+        {"number": 1, "config": {"lr": [[1]]}},
         {"number": 1, "config": {"a.b": 1}},
         {"number": 1, "parent": "../1-0123456789abcdef", "parent_sha256": "0" * 64},
         {"number": 1, "parent": "1-0123456789abcdef", "parent_sha256": "../key"},
@@ -142,3 +143,8 @@ def test_the_budget_of_a_run_counts_its_parents_even_if_their_models_came_from_a
 def test_only_a_run_with_a_parent_may_have_no_rounds():
     with pytest.raises(SchemaError, match=r"training\.rounds: must be at least 1"):
         run_of(training={"rounds": 0})
+
+
+@pytest.mark.parametrize(("value", "is_known"), [(1, True), (None, False), (["q"], False)])
+def test_the_last_release_cannot_read_a_list_or_none(value, is_known):
+    assert (unknown_to(25, run_of(config={"targets": value})) == []) is is_known

@@ -102,7 +102,6 @@ def test_a_partner_reads_which_of_its_arguments_are_replaced(daemon, capsys):
         ((), {}, "name the arguments"),
         ((["lr"],), {}, "name the arguments"),
         (("--batch-size",), {}, "did you mean 'batch_size'"),
-        (("resume",), {}, "give it a default"),
         (("lr",), {"lr": 1.0}, "both"),
     ],
 )
@@ -111,7 +110,9 @@ def test_a_namespace_needs_the_names_of_its_arguments(keys, defaults, message):
         gossipd.config(argparse.Namespace(lr=0.5, batch_size=8, resume=None), *keys, **defaults)
 
 
-@pytest.mark.parametrize("value", [None, [1, 2], print, "x" * 101, 2**60, float("inf")])
+@pytest.mark.parametrize(
+    "value", [[None], [[1]], {"a": 1}, ["long"] * 50, print, "x" * 101, 2**60, float("inf")]
+)
 def test_a_default_is_a_number_a_truth_value_or_a_short_text(value):
     with pytest.raises((TypeError, ValueError), match=r"gossipd\.config: layers"):
         gossipd.config(layers=value)
@@ -190,3 +191,44 @@ def test_a_flag_is_not_ignored_by_a_script_without_a_config(monkeypatch, tmp_pat
     set_flags(monkeypatch, lr="0.3")
     with pytest.raises(gossipd.Refused, match="--set has no effect"):
         gossipd.attach({"w": np.zeros(2, np.float32)}, data_dir=tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("default", "text", "value"),
+    [
+        (["q"], "q_proj, v_proj", ["q_proj", "v_proj"]),
+        (["q"], '["a,b", "7"]', ["a,b", "7"]),
+        (["q"], "", []),
+        (["q"], "None", None),
+        ((0.9, 0.99), "1,0.5", [1.0, 0.5]),
+        ((0.9, 0.99), "[1, 0.5]", [1.0, 0.5]),
+        ([], "1,a", [1, "a"]),
+        (1.0, "null", None),
+        ("cosine", "None", "None"),
+        (None, "1e-3", 0.001),
+        (None, "all-linear", "all-linear"),
+        (None, '["q"]', ["q"]),
+    ],
+)
+def test_a_flag_gives_a_list_or_none(monkeypatch, tmp_path, default, text, value):
+    set_flags(monkeypatch, key=text)
+    assert are_equal(gossipd.config(tmp_path, key=default), {"key": value})
+
+
+@pytest.mark.parametrize("text", ["1,a", '["1"]', "[1", "[[1]]"])
+def test_a_flag_with_other_items_is_refused(monkeypatch, text):
+    set_flags(monkeypatch, sizes=text)
+    with pytest.raises(gossipd.Refused, match="a list, each item an integer"):
+        gossipd.config(sizes=[64, 32])
+
+
+def test_a_partner_gets_the_leaders_lists_and_none(daemon):
+    args = argparse.Namespace(targets=None, clip=1.0, sizes=(8,))
+    daemon({"config": {"targets": ["q"], "clip": None, "sizes": [4, 2]}})
+    gossipd.config(args, "targets", "clip", "sizes")
+    assert vars(args) == {"targets": ["q"], "clip": None, "sizes": [4, 2]}
+    args.targets.append("k")
+    assert module.declared_config().values["targets"] == ["q"]
+    daemon({"config": {"sizes": ["/etc"]}})
+    with pytest.raises(gossipd.Refused, match="each item an integer"):
+        gossipd.config(sizes=[8])
