@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,11 +10,6 @@ from pathlib import Path
 def is_script(path: Path) -> bool:
     """Whether a path names a script or an app's folder, rather than a job file or a program."""
     return path.suffix == ".py" or path.is_dir()
-
-
-def is_python(program: str) -> bool:
-    """Whether a word names a Python interpreter, such as env/bin/python3.12 or python.exe."""
-    return re.fullmatch(r"python[\d.]*t?(\.exe)?", Path(program).name, re.IGNORECASE) is not None
 
 
 def script_command(path: Path, arguments: Sequence[str]) -> tuple[str, ...] | None:

@@ -221,7 +221,9 @@ def _stop_without_terminal(
     # Leave out the last paragraph, which is the question.
     print(question(target, answer, is_full=flags.is_full).rpartition("\n\n")[0])
     job_code = answer.get("code") if answer["unapproved"] else None
-    how = f"--code {job_code['hash'][:16]}" if job_code else "--yes"
+    how = "--yes"
+    if job_code:
+        how = f"--code {job_code['hash'] if 'script' in job_code else job_code['hash'][:16]}"
     how += f" {confirmation.flag}"
     if flags.members and (sums := answer["sums"]):  # only these were shown
         how += f" --members {shell.quote(','.join(member['peer'] for member in sums['members']))}"
@@ -293,7 +295,11 @@ def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
 def show_code(target: Target, arguments: Arguments) -> None:
     """Run `gossipctl job code`: print the source code that comes with the job."""
     answer = call(target, "job.show", chosen_run(arguments))
-    if answer["job"] is None or not (brought := answer.get("code")):
+    brought = None if answer["job"] is None else answer.get("code")
+    if not brought and (answer["job"] or {}).get("experiment", {}).get("script"):
+        answer = call(target, "job.show", {**chosen_run(arguments), "with_offer": True})
+        brought = None if answer["job"] is None else answer["code"]
+    if answer["job"] is None or not brought:
         raise ControlError(REFUSED, "the job brings no code")
     if not arguments.json and brought["text"] is not None:
         confirmation_of(target, answer).note_shown(is_partial=True)
@@ -303,8 +309,9 @@ def show_code(target: Target, arguments: Arguments) -> None:
 def _text_of(brought: BroughtCode) -> str:
     """Raises ControlError if the job's code has not arrived yet."""
     if brought["text"] is None:
+        problem = brought["script"]["problem"] if "script" in brought else ""
         reason = "no neighbour has given the job's code yet; try again in a minute"
-        raise ControlError(REFUSED, reason)
+        raise ControlError(REFUSED, problem or reason)
     return str(brought["text"])
 
 

@@ -80,7 +80,7 @@ def add_commands(commands: Commands) -> None:
     approval.add_argument("--full", action="store_true", help="show all details before asking")
     add_withdrawal_actions(group)
     code = group.add(
-        "code", "show the code that a job brings along", finding_run(show_code),
+        "code", "show the code that a job brings or offers", finding_run(show_code),
         "gossipctl job code", "gossipctl job code > net.py",
     )  # fmt: skip
     takes_run(code)
@@ -161,7 +161,9 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
         lines.append(f"# NOT TRAINED HERE: {answer['refused']}")
     if fallback := answer.get("fallback"):  # why gossipd has not chosen its default algorithm
         lines.append(f"# {fallback}")
-    if brought := answer.get("code"):
+    if answer["job"].get("experiment", {}).get("script"):
+        lines.append("# OFFERS A SCRIPT; read it with: gossipctl job code")
+    elif brought := answer.get("code"):
         lines.append(f"# BRINGS CODE, {brought['file']}; read it with: gossipctl job code")
         del answer["job"]["model"]["code"]
     lines = [text_with_job(comment, chosen) for comment in lines]

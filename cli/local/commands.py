@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.arguments import add_set_flag, described, job_of
-from cli.script_command import is_python, is_script, script_command
+from cli.script_command import is_script, script_command
+from gossipd.system.shell import is_python
 
 if TYPE_CHECKING:
     from cli.local.scripts import Script

@@ -24,12 +24,13 @@ from cli.local import comparison_report
 from cli.local.daemons import PeerFailed, end_process, interrupt_on_sigterm
 from cli.local.run import check_outputs
 from cli.local.scripts import Script
-from cli.script_command import is_python, is_script
+from cli.script_command import is_script
 from gossipd.client import TIMED_OUT, ControlError
 from gossipd.launch import module_command
 from gossipd.printable import printable
 from gossipd.system import processes
 from gossipd.system.output import print_or_drop
+from gossipd.system.shell import is_python
 from gossipd.tasks.directions import why_unclear
 from gossipd.trial.folders import NO_LINKS, ComparisonFiles
 from learner.job.defaults import as_submitted

@@ -35,6 +35,7 @@ def add_commands(commands: Any) -> None:
     add("--join", action="append", metavar="TICKET", help="join a network (gossipctl invite)")
     add_set_flag(run)
     add("--fresh", action="store_true", help="repeat the experiment from new weights")
+    add("--offer", action="store_true", help="send the script to the other owners, to approve")
     add("--from", dest="parent", metavar="RUN", help="begin from the last model of this run")
     add("--best", action="store_true", help="with --from: begin from that run's best model")
     add("--evaluate", action="store_true", help="with --from: take no step; all owners score it")

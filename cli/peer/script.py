@@ -18,7 +18,7 @@ import json
 import os
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -32,9 +32,10 @@ from cli.launcher.watching import watching
 from cli.peer.script_daemon import Interrupted, running_daemon
 from cli.peer.script_job import submit_job
 from daemon.job.life import State
-from gossipd.client import ControlError, Target, connection_errors
+from gossipd.client import USAGE, ControlError, Target, connection_errors
 from gossipd.daemon import Daemon
 from gossipd.script.runs.attached_runs import RUNS_FILE, read_runs, runs_file
+from gossipd.script.runs.code import script_among
 from gossipd.script.runs.config_values import FRESH, SET, START
 from learner.job.partial_files import is_partial
 from learner.job.reading import read_table
@@ -85,7 +86,7 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
                 # A peer that joins a network gets the job from there, and does not submit one.
                 if not arguments.join:
                     submit_job(daemon, job, _partial_file(arguments.job))
-                flags = _flag_variables(arguments, daemon)
+                flags = _flag_variables(arguments, daemon, display)
                 if signals:
                     raise Interrupted
                 with runs_file(daemon.target.socket_path) as path:
@@ -123,7 +124,9 @@ def _show_final_metrics(daemon: Daemon, attached_runs: set[str], display: Displa
             display.say(line)
 
 
-def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, str]:
+def _flag_variables(
+    arguments: argparse.Namespace, daemon: Daemon, display: Display
+) -> dict[str, str]:
     """Return the script's environment variables for the flags. Raises ControlError."""
     variables = {}
     if arguments.set:
@@ -131,15 +134,27 @@ def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, 
     if arguments.fresh:
         # The value is the job's current version. It tells the script which run to replace.
         variables[FRESH] = str(daemon.call("job.show")["version"])
-    if start := _start_params(arguments):
-        variables[START] = json.dumps(daemon.call("script.prepare", **start))
+    if params := _start_params(arguments):
+        start = daemon.call("script.prepare", **params)
+        variables[START] = json.dumps(start)
+        if files := start.get("offered_files"):
+            display.say(f"all members get these files with the run: {', '.join(files)}")
     return variables
 
 
 def _start_params(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return the API's parameters for the flags on how an experiment begins, if any is given."""
     params = {"parent": arguments.parent, "best": arguments.best, "evaluates": arguments.evaluate}
+    if arguments.offer:
+        params["offer"] = _script_in(arguments.script)
     return {name: value for name, value in params.items() if value}
+
+
+def _script_in(command: Sequence[str]) -> str:
+    """Return the absolute path of a command's script. Raises ControlError."""
+    if (script := script_among(command, Path.cwd())) is None:
+        raise ControlError(USAGE, "--offer needs a script's file: gossipd run --offer train.py")
+    return str(script)
 
 
 @contextmanager

@@ -12,6 +12,7 @@ import sys
 from difflib import unified_diff
 from typing import TYPE_CHECKING, Any
 
+from daemon.advice import offered_script
 from gossipd.bases.pin import megabytes
 from gossipd.fingerprints import fingerprint
 from gossipd.inputs.columns import UNSEEN
@@ -161,6 +162,18 @@ def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
     Lines that are new since the last approved version begin with +, and removed lines begin with -.
     """
     assert brought["text"] is not None
+    if (script := brought.get("script")) and script["offered"]:
+        return "\n".join(
+            [
+                *offered_script.text_to_read(script["offered"], script["before"]),
+                offered_script.RISK,
+                *offered_script.how_it_runs(script),
+                *_sandbox_lines(brought),
+                *_script_limits(script["writes"]),
+                offered_script.LATER_RUNS,
+                TRUST,
+            ]
+        )
     code_lines = brought["text"].splitlines()
     if brought["before"] is None:
         changed = ""
@@ -176,6 +189,12 @@ def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
         changed = f", {count} lines changed (+ and -) since the code that you approved"
     head = f"{brought['file']}, {len(code_lines)} lines{changed}:"
     return "\n".join([head, "", *shown, "", risk, *_sandbox_lines(brought), TRUST])
+
+
+def _script_limits(working_folder: str) -> list[str]:
+    if not working_folder:
+        return []
+    return [f"It writes to {printable(working_folder)}.", offered_script.THROUGH_DAEMON]
 
 
 def _sandbox_lines(brought: BroughtCode) -> list[str]:

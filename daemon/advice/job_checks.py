@@ -140,7 +140,9 @@ def training(job: LocalJob) -> Finding:
     # Do not ask for an approval of a job that is refused anyway. UNMASKED means that the owner's
     # settings refuse it, because it has no secure aggregation.
     if job.board.unapproved and job.board.refusal_code != UNMASKED:
-        if job.posted and job.posted.job.brings_code and (why := job.board.refusal(job.posted.job)):
+        posted = job.posted
+        has_code = posted and (posted.job.brings_code or job.board.has_unread_offer(posted))
+        if posted and has_code and (why := job.board.refusal(posted.job)):
             return Finding("training", "problem", why)
         remedy = Remedy("look at it: gossipctl job approve", page="review it under Operations")
         text = "the job waits for your approval"

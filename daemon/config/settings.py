@@ -150,7 +150,8 @@ class LearnerSettings:
     enabled: bool = setting(True, "false: a tracker or observer that trains nothing")
     script: str = setting(
         "", "the command of your training script, such as 'python train.py', for jobs that train"
-        " scripts; the daemon starts and supervises it (gossipd manual scripts)"
+        " scripts; the daemon starts and supervises it. The word {offer} stands for the script that"
+        " the leader offers (gossipd manual scripts)"
     )  # fmt: skip
     script_dir: str = setting(
         "", "the folder in which that command runs; default: the one in which the daemon starts"
@@ -189,7 +190,7 @@ class LearnerSettings:
         "ask",
         "code that a job brings along: ask (it runs once you have read and approved it) or refuse."
         " A machine that cannot confine it (Windows, macOS, Linux without Landlock) refuses it"
-        " unless this is ask-unconfined",
+        " unless this is ask-unconfined, with which an offered script is never confined",
         choices=("ask", "refuse", "ask-unconfined"),
     )
     code_reads: tuple[str, ...] = setting(

@@ -138,6 +138,7 @@ class Activity:
     state: State
     reason: Message | str = ""
     is_first: bool = False
+    reason_code: str = ""  # for the other members, if the state's usual one says too little
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,5 +175,5 @@ def status_of(
     if failure is not None and (activity is None or (failure.may_recur and activity.is_first)):
         return failure.status
     if activity is not None:
-        return Status(activity.state, Message.of(activity.reason))
+        return Status(activity.state, Message.of(activity.reason), activity.reason_code)
     return None

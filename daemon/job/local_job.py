@@ -129,6 +129,7 @@ class LocalJob:
                 code=config.learner.code,
                 file=config.file,
                 max_base_gb=config.bases.max_gb,
+                script=config.learner.script,
                 is_outside=lambda: local.is_outside,
                 last_group=lambda: self.extension.last_group(),
                 spends_again=lambda run: (
@@ -174,6 +175,7 @@ class LocalJob:
             self.experiments,
         )
         # For training scripts.
+        self.script = self._supervisor.script
         self.expected_script = ExpectedScript(
             local,
             self.notices,
@@ -267,6 +269,7 @@ class LocalJob:
             nursery.start_soon(
                 self.base.keep, lambda: self._has_learner and self._supervisor.may_run()
             )
+            nursery.start_soon(self.attachments.keep_offers, self._offered_script)
             nursery.start_soon(features.tidy, self.config, self._trained_job)
             if self._has_learner:
                 nursery.start_soon(self.local.rounds.run)
@@ -276,9 +279,12 @@ class LocalJob:
                 nursery.start_soon(self._supervisor.obey)
                 nursery.start_soon(self.extension.run, self._supervisor.open_table)
                 nursery.start_soon(self._supervisor.supervise)
-                nursery.start_soon(self._supervisor.script.run)
+                nursery.start_soon(self.script.run)
                 nursery.start_soon(self.expected_script.keep)
                 nursery.start_soon(self.code_check.keep)
+
+    def _offered_script(self) -> str:
+        return "" if self.posted is None else self.posted.job.experiment.script
 
     def _trained_job(self) -> Job | None:
         is_trained = self.is_trained and not self.is_removed

@@ -53,8 +53,8 @@ LOCKS = ("lock", "run.lock", "run.daemon.lock")
 LEFT_OUT = (*LOCKS, "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")
 CACHES = ("studies.json",)  # not copied: what `gossipctl studies` has read of a stopped directory
 # Not copied: the owner's records, predictions for them, and hashes from which their values can be
-# recovered.
-DATA = ("uploads/*", "transfers/*", *record_hashes.PATTERNS)
+# recovered. An offered script may have left records in its folder.
+DATA = ("uploads/*", "transfers/*", "offered/*", "jobs/*/offered/*", *record_hashes.PATTERNS)
 # Not copied: unfinished downloads of pretrained models. Complete models are copied, because
 # checkpoints are useless without them.
 UNFINISHED = ("bases/*.partial/*", "bases/*.hub/*", "bases/.*")

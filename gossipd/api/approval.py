@@ -5,8 +5,26 @@ from typing import Annotated, Any, NotRequired, TypedDict
 from gossipd.api.jobs import JobStanding
 
 
+class OfferedFiles(TypedDict):
+    """The files of a script that a leader offers."""
+
+    main: Annotated[str, "the path of the one that runs"]
+    files: Annotated[dict[str, str], "the text of each, by its path"]
+
+
+class OfferedScript(TypedDict):
+    """An offered script, and how this peer would run it."""
+
+    offered: Annotated[OfferedFiles | None, "null until a neighbour has given it, or if invalid"]
+    before: Annotated[OfferedFiles | None, "the one that the owner approved last, if it is here"]
+    problem: Annotated[str, "why it is invalid, or ''"]
+    packages: Annotated[list[str], "those that it imports"]
+    command: Annotated[str, "that would run it; '' if this peer takes no offers"]
+    writes: Annotated[str, "the only folder that it can write; '' without a sandbox"]
+
+
 class BroughtCode(TypedDict):
-    """The code that a job brings along."""
+    """The code that a job brings along: that of a model, or an offered script."""
 
     file: Annotated[str, "the name of its file"]
     text: Annotated[str | None, "the code; null until a neighbour has given it"]
@@ -14,6 +32,7 @@ class BroughtCode(TypedDict):
     before: Annotated[str | None, "the code of the job that the owner approved last"]
     not_prevented: Annotated[list[str], "what this machine cannot keep it from doing"]
     reads: Annotated[list[str], "the files and folders that it can read, besides software"]
+    script: NotRequired[Annotated[OfferedScript, "only for an offered script"]]
 
 
 class DataChange(TypedDict):
@@ -113,7 +132,10 @@ class ShownJob(JobStanding):
     amendments: Annotated[list[str], "a study's `changes` in an owner's words"]
     other_group: Annotated[list[str], "the sites by which its totals differ from the last ones"]
     is_added: Annotated[bool, "whether it has totals, and its last version may lack this site"]
-    code: Annotated[BroughtCode | None, "null unless it brings code"]
+    code: Annotated[
+        BroughtCode | None,
+        "null unless it brings a model's code, or offers a script that is to be read",
+    ]
     base: Annotated[BaseDescription | None, "null unless it has a pretrained model"]
     sums: Annotated[SecureSums | None, "null without secure aggregation"]
     budget: Annotated[str, "what earlier runs and the owner's limit mean for its ε, or ''"]

@@ -39,6 +39,8 @@ class RunStart(TypedDict, total=False):
     parent_best: Annotated[bool, "whether that is its best model"]
     parent_sha256: Annotated[str, "the hash of that model"]
     evaluates: Annotated[bool, "whether it takes no step"]
+    offer: Annotated[str, "the hash of the script that it offers"]
+    offered_files: Annotated[list[str], "the paths of that script's files, within its folder"]
 
 
 class RecordedCode(TypedDict):

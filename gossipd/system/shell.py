@@ -57,6 +57,11 @@ def split(line: str) -> list[str]:
     return split_windows(line) if IS_WINDOWS else shlex.split(line)
 
 
+def is_python(program: str) -> bool:
+    """Whether a word names a Python interpreter, such as env/bin/python3.12 or python.exe."""
+    return re.fullmatch(r"python[\d.]*t?(\.exe)?", Path(program).name, re.IGNORECASE) is not None
+
+
 def quote(word: str) -> str:
     """Quote a word, so that `split` and the system's shell read it as one."""
     return quote_windows(word) if IS_WINDOWS else shlex.quote(word)

@@ -102,12 +102,18 @@ def check_code(name: str, code: str, attached: str, source: str) -> list[Problem
     if len(code) > MAX_CODE:
         hint = "install it at each site as a package, and name it as package.module:factory"
         return [Problem(source, "model.code", f"has more than {MAX_CODE:,} characters", hint)]
+    if hidden := hidden_character(code):
+        number, character = hidden
+        what = f"line {number} has a character that its reader would not see"
+        return [Problem(source, "model.code", what, f"write it as {character!a}")]
+    return []
+
+
+def hidden_character(code: str) -> tuple[int, str] | None:
+    """Find the first character that a terminal hides or reorders, with its line's number."""
     for number, line in enumerate(code.split("\n"), 1):
         # Windows' line ends and tabs hide nothing, although `isprintable` refuses them.
         text = line.removesuffix("\r").replace("\t", " ")
         if not text.isprintable():
-            hidden = next(character for character in text if not character.isprintable())
-            hint = f"write it as {hidden!a}"
-            what = f"line {number} has a character that its reader would not see"
-            return [Problem(source, "model.code", what, hint)]
-    return []
+            return number, next(character for character in text if not character.isprintable())
+    return None

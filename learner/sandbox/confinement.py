@@ -210,8 +210,11 @@ def code_refusal(code_setting: str, config_file: object) -> Message:
     )
 
 
-def confine(reach: Reach) -> None:
-    """Limit this process to `reach`, as far as the platform can. Raises NotConfined, OSError."""
+def confine(reach: Reach, *, skips_modes: bool = False) -> None:
+    """Limit this process to `reach`, as far as the platform can. Raises NotConfined, OSError.
+
+    With `skips_modes`, a change of a file's permissions or dates does nothing, but seems to work.
+    """
     if not HAS_SANDBOX:
         return
     if len(os.listdir(THREADS)) > 1:
@@ -223,7 +226,7 @@ def confine(reach: Reach) -> None:
     if (landlock_version := _landlock_level()) > 0:
         landlock.restrict(_rights(reach), landlock_version)
     if has_filters:
-        seccomp.restrict(landlock_version)
+        seccomp.restrict(landlock_version, skips_modes=skips_modes)
 
 
 def _rights(reach: Reach) -> Iterator[tuple[str, int]]:

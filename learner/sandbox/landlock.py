@@ -100,8 +100,10 @@ def _add_rule(rules: int, path: str, rights: int) -> None:
             call("syscall", ADD_RULE, rules, PATH_BENEATH, struct.pack("=Qi", rights, path_fd), 0)
     finally:
         # A rule belongs to an inode. Once an entry of /proc is closed, it may get a new inode, and
-        # so lose its rule. Such a path therefore stays open.
-        if not path.startswith("/proc/"):
+        # so lose its rule. Such a path therefore stays open, also across `exec`.
+        if path.startswith("/proc/"):
+            os.set_inheritable(path_fd, True)
+        else:
             os.close(path_fd)
 
 

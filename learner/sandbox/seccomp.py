@@ -191,7 +191,7 @@ def is_available() -> bool:
     )
 
 
-def restrict(landlock_level: int) -> None:
+def restrict(landlock_level: int, *, skips_modes: bool = False) -> None:
     """Install the filter that blocks what this version of Landlock does not. Raises OSError."""
     machine = platform.machine()
     # First kill the process if a call is for another architecture, and fail calls that are too new.
@@ -203,7 +203,10 @@ def restrict(landlock_level: int) -> None:
         (AT_LEAST, 0, 1, FIRST_UNKNOWN),
         _fail(errno.ENOSYS),
     ]
-    for numbers, rule in _rules(landlock_level):
+    # Libraries set the mode of the checkpoints and caches that they write, and fail if they cannot.
+    # The first rule for a call decides.
+    skipped = _for_each_call(MODES_AND_DATES, [_fail(0)]) if skips_modes else []
+    for numbers, rule in (*skipped, *_rules(landlock_level)):
         if (number := numbers[[*MACHINES].index(machine)]) is not None:
             # If the call has another number, skip this rule.
             instructions += [(EQUAL, 0, len(rule), number), *rule]

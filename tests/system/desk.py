@@ -1,16 +1,19 @@
 """A consortium of real daemons, each with a folder of its own, and the script that they train."""
 
+import re
 import subprocess
 import sys
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from cli.local.daemons import LocalPeer, local_peer
+from gossipd.client import USAGE
 from gossipd.launch import module_command
 from gossipd.system import shell
 from tests.system.waiting import wait_until
 
-LIMIT_S = 120.0
+LIMIT_S = 30.0
 # Each step adds `lr` to the weight. An owner's loss is its distance from the number in its data.
 TRAIN = """\
 import argparse, os, time
@@ -110,18 +113,28 @@ class Desk:
         assert done.returncode == code, done.stdout
         return done.stdout
 
+    def approve(self, name):
+        """Read the offered script as its owner, type the command that is shown, and return what was
+        read."""
+        self.until_status(name, "offers a script")
+        text = self.ctl(name, "job", "approve", code=USAGE)
+        self.ctl(name, "job", "approve", *approving_flags(text))
+        return text
+
     def runs(self, name="alice"):
         """The runs that have trained at a peer, by their numbers."""
         listed = self.peers[name].call("job.runs")["runs"]
         return {run["number"]: run for run in listed if run.get("row")}
 
     def until_finished(self, number, *names):
+        """Wait for the end of a run, which has this number in the leader's table."""
+
+        def has_ended(name):
+            wanted = self.runs().get(number, {}).get("run")
+            return any(run["run"] == wanted and run["owners"] for run in self.runs(name).values())
+
         for name in names or ("alice",):
-            wait_until(
-                lambda name=name: self.runs(name).get(number, {}).get("owners"),
-                LIMIT_S,
-                f"the end of run {number} at {name}",
-            )
+            wait_until(partial(has_ended, name), LIMIT_S, f"the end of run {number} at {name}")
         return self.runs()[number]
 
     def until_status(self, name, text):
@@ -129,6 +142,11 @@ class Desk:
             return text in self.peers[name].call("train.status")["reason"]
 
         wait_until(has_text, LIMIT_S, f"{name}: {text}")
+
+
+def approving_flags(text):
+    """Return the flags with which `job approve` without a terminal says to approve."""
+    return re.search(r"--code \w+ --shown \w+", text)[0].split()
 
 
 def by_owner(run, key):

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -22,6 +21,7 @@ from daemon.advice.budgets import of_new_run, unlimited
 from daemon.advice.consent import on_threshold
 from daemon.advice.finding import as_sentences
 from daemon.advice.withdrawals import STILL_OUT, abandoned
+from daemon.api.job.shown_code import check_code_was_read, describe_code
 from daemon.api.job.shown_terms import terms_fingerprint
 from daemon.config.settings import Config
 from daemon.control.auditing import note_run
@@ -33,21 +33,20 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import MayNotSubmit
 from daemon.job.posting.board import JobRejected
 from daemon.job.processes.programs import ask
-from daemon.job.processes.reach import reach_of, reach_to_read
+from daemon.job.processes.reach import reach_of
 from daemon.job.state.topics import GO_ON, PAUSE, STOP
 from daemon.job.training import freezing
 from daemon.job.training.defaults import MAX_REASON, has_plan, in_words
 from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
-from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob, WrittenLength
+from gossipd.api.approval import Approval, NoJob, ShownJob, WrittenLength
 from gossipd.api.jobs import JobOrder, SubmittedJob
 from gossipd.api.parameters import JobTable, JobToml, RunName, ShownFingerprint
 from gossipd.fingerprints import changed_meanwhile, differs
 from gossipd.messages import Message, Remedy
 from gossipd.script.runs.credentials import without_credentials
 from learner.job.analysis import why_too_many_terms
-from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
 from learner.job.defaults import ScriptTraits, as_shown
 from learner.job.lengths import written_length
@@ -60,7 +59,7 @@ from learner.job.toml_files import parse_toml
 from learner.metadata.totals import revealed
 from learner.programs import DIED, ProgramFailed
 from learner.questions import CheckCode
-from learner.sandbox.confinement import Reach, not_prevented, readable_places
+from learner.sandbox.confinement import Reach
 from learner.schema import SchemaError, as_table
 
 T = TypeVar("T")
@@ -68,11 +67,6 @@ T = TypeVar("T")
 NO_ORDERS = (
     "only those who may submit jobs can do this for everybody, such as the founder; for this peer"
     " alone: gossipctl train pause, resume or stop"
-)
-# It suggests no command that confirms, because it does not show the job's settings.
-READ_FIRST = (
-    "the job brings code, {file}, whose hash begins with {start}. Read it with: gossipctl job code;"
-    " then see the whole job, and how to approve it: gossipctl job approve"
 )
 ASKS_OWNER = "This run waits for your own approval. {} To approve it: gossipctl job approve"
 NOT_COMPARED = (
@@ -85,7 +79,6 @@ NO_TEMPLATE = (
 )
 # The longest wait for the comparison of records. It is shorter than gossipctl's timeout.
 COMPARISON_S = 20.0
-MIN_HASH = 16  # the fewest digits of the code's hash that an approval must give
 CHECK_S = 20.0  # The longest check of a job's code. It is shorter than gossipctl's timeout.
 
 
@@ -96,17 +89,21 @@ async def show(
     /,
     run: RunName = "",
     hide_credentials: Annotated[bool, "replace those in a script's config"] = False,
+    with_offer: Annotated[bool, "`code` has an offered script, even if none is to be read"] = False,
 ) -> ShownJob | NoJob:
     """The network's job, or that of a `run` from model.list."""
     if hide_credentials:
-        return cast("ShownJob | NoJob", without_credentials(await show(node, job, run)))
+        return cast(
+            "ShownJob | NoJob", without_credentials(await show(node, job, run, False, with_offer))
+        )
     job = _job_with_run(node, run) or job
     board = job.board
     await job.extension.wait_for_comparison()
     if run and (board.posted is None or run != board.posted.run):
-        return await _show_earlier_run(job, run)
+        return await _show_earlier_run(job, run, with_offer=with_offer)
     if (posted := board.posted) is None:
         return {"version": 0, "job": None}
+    with_offer = with_offer or board.has_unread_offer(posted)
     study = job.extension.approval_details(node.store)
     leader = posted.brief()["author"]
     changes = board.changes
@@ -136,7 +133,9 @@ async def show(
         "amendments": list(study.amendments),
         "other_group": list(study.other_group),
         "is_added": study.is_added,
-        "code": await _describe_code(job, posted.job, before=board.approval.job),
+        "code": await describe_code(
+            job, posted.job, before=board.approval.job, with_offer=with_offer
+        ),
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
         "budget": str(of_new_run(job)),
@@ -171,7 +170,7 @@ def _job_with_run(node: Node, run: str) -> LocalJob | None:
     return next((job for job in node.catalogue.shown() if job.run == run), None)
 
 
-async def _show_earlier_run(job: LocalJob, run: str) -> ShownJob:
+async def _show_earlier_run(job: LocalJob, run: str, *, with_offer: bool) -> ShownJob:
     """Answer `job.show` for a run that is no longer the current one, from its stored settings."""
     stored = await StoredRuns(job).job(run)
     # A run's name is its job's version and digest, such as '3-1f…'.
@@ -182,7 +181,7 @@ async def _show_earlier_run(job: LocalJob, run: str) -> ShownJob:
         "version": int(version),
         "digest": digest,
         "run": run,
-        "code": await _describe_code(job, stored, before=None),
+        "code": await describe_code(job, stored, before=None, with_offer=with_offer),
         "sums": secure_sums.described_run(job, run, stored),
     }
 
@@ -233,28 +232,6 @@ def unposted(settings: Job, config: Config) -> ShownJob:
     }
 
 
-async def _describe_code(job: LocalJob, settings: Job, before: Job | None) -> BroughtCode | None:
-    """Describe the code that a job brings, for `show`; None if it brings none. `before` is the job
-    that the owner has approved earlier, so that the two codes can be compared.
-    """
-    if not settings.brings_code:
-        return None
-    attachments = job.attachments
-    text = await attachments.code(settings)
-    had_code = before is not None and before.brings_code
-    # For the current job, `reads` must name the data that this peer would really give the code.
-    if job.posted is not None and settings is job.posted.job:
-        settings = replace(settings, data=replace(settings.data, source=job.board.allowed_source()))
-    return {
-        "file": settings.model.name.partition(":")[0],
-        "text": text,
-        "hash": code_hash(text) if text is not None else "",
-        "before": await attachments.code(before) if before is not None and had_code else None,
-        "not_prevented": list(not_prevented()),
-        "reads": readable_places(reach_to_read(job.config, settings)),
-    }
-
-
 @method(
     "job.approve",
     on_page=True,
@@ -268,7 +245,7 @@ async def approve(
     run: Annotated[str, "the `run` of job.show"],
     later: Annotated[bool, "also later jobs with the same model, data and privacy"] = False,
     code: Annotated[
-        str, "if the job brings code: the `hash` of what was read, or its first 16 digits"
+        str, "the `hash` of the code that was read; for a model's code, 16 digits are enough"
     ] = "",
     members: Annotated[
         list[str] | None,
@@ -310,7 +287,7 @@ async def approve(
     if posted.job.privacy.secure_aggregation and changes_only_members:
         await job.spreader.approve_members(posted, approved_members)
         return {"run": run, "approved": True}
-    await _check_code_was_read(job, posted.job, code)
+    script = await check_code_was_read(job, posted, code)
     # An approval without `later` usually ends a standing one. Keep the standing one if it covers
     # this job, and the owner was asked only because the records have changed.
     asks_only_for_data = run in job.board.changed_records and job.board.is_standing(posted)
@@ -320,7 +297,12 @@ async def approve(
     stays_lowered = job.board.approval.lowered_for == run and not job.board.unapproved
     lowers = bool(least_records) or stays_lowered
     await job.spreader.approve(
-        posted, later=later, stays_standing=stays_standing, members=approved_members, lowers=lowers
+        posted,
+        later=later,
+        stays_standing=stays_standing,
+        members=approved_members,
+        lowers=lowers,
+        script=script,
     )
     # Approve the changed records too, unless another job has arrived during the last await.
     if job.run == run:
@@ -334,19 +316,6 @@ async def approve(
     if warning := abandoned(job) or unlimited(job):
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
     return answer
-
-
-async def _check_code_was_read(job: LocalJob, settings: Job, hash_start: str) -> None:
-    """If the job brings code, raise RpcError unless its hash begins with `hash_start`. With that,
-    the caller shows which code the owner has read.
-    """
-    brought = await _describe_code(job, settings, before=None)
-    if brought is None:
-        return
-    if brought["text"] is None:
-        raise refused("no neighbour has given the job's code yet; try again in a minute")
-    if len(hash_start) < MIN_HASH or not brought["hash"].startswith(hash_start):
-        raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
 
 
 def _members_to_approve(job: LocalJob, members: list[str] | None) -> frozenset[str]:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import replace
+from pathlib import Path
 from typing import Annotated, Any, cast
 
 import msgspec
@@ -21,6 +22,7 @@ from daemon.control.bodies import until_client_leaves
 from daemon.control.declaring import Audit, WithoutDaemon, method
 from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
+from daemon.job.offers.files import BadOffer, Offer, offer_of
 from daemon.job.posting.secret_keys import store_keys
 from daemon.job.scripts import parents
 from daemon.job.scripts.finding import Action, Answer, Request
@@ -41,6 +43,7 @@ from gossipd.api.scripts import (
     RecordedCode,
     RunStart,
 )
+from gossipd.script.runs.code import ScriptCode, read_code
 from gossipd.script.runs.config_values import why_no_config, why_no_text
 from learner.job.defaults import as_submitted
 from learner.job.settings import Experiment
@@ -113,7 +116,8 @@ async def find_run(
     """For gossipd.attach: whether a script attaches to its run, submits it, or waits for it."""
     _check_name_and_config(name, config or {})
     code = keyed_hash(job.local.store, digest)
-    request = Request(name, config or {}, experiment, fresh_after, code, _origin_in(start))
+    offer = str((start or {}).get("offer", ""))
+    request = Request(name, config or {}, experiment, fresh_after, code, _origin_in(start), offer)
     job.on_script_asking()  # the job no longer waits for its owner to start a script
     answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
     # A script that waits for a certain version may have missed that run.
@@ -148,8 +152,8 @@ def _origin_in(start: RunStart | None) -> Origin:
 
 @method(
     "script.prepare",
-    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED, Code.UNKNOWN_RUN],
-    audit=Audit(shows=("parent", "best", "evaluates")),
+    errors=[Code.BAD_PATH, Code.JOB_INVALID, Code.NETWORK_REFUSED, Code.UNKNOWN_RUN],
+    audit=Audit(shows=("parent", "best", "evaluates", "offer")),
 )
 async def prepare(
     node: Node,
@@ -158,12 +162,45 @@ async def prepare(
     parent: ParentRun = "",
     best: FromBest = False,
     evaluates: OnlyEvaluates = False,
+    offer: Annotated[str, "the absolute path of the script that it offers; or ''"] = "",
 ) -> RunStart:
     """For gossipd run: check how the leader's next experiment is to begin."""
     if not job.run_finder.leads(is_founder=node.credentials.is_founder):
         raise refused(NOT_LEADER)
     origin = await origin_of(job, parent, best=best, evaluates=evaluates)
-    return cast("RunStart", msgspec.to_builtins(origin))
+    start = cast("RunStart", msgspec.to_builtins(origin))
+    if offer:
+        offered = checked_own_offer(job, await read_script(offer))
+        start["offer"] = await stored_offer(job, offered)
+        start["offered_files"] = list(offered.files)
+    return start
+
+
+async def read_script(path: str) -> ScriptCode:
+    """Read a script on the daemon's machine, with its modules. Raises RpcError."""
+    if not (Path(path).is_absolute() and path.endswith(".py") and path.isprintable()):
+        raise RpcError(Code.BAD_PATH, f"{path!r} must be the absolute path of a .py file")
+    try:
+        return await trio.to_thread.run_sync(read_code, Path(path))
+    except OSError as error:
+        raise RpcError(Code.BAD_PATH, f"the script cannot be read: {error}") from None
+
+
+def checked_own_offer(job: LocalJob, code: ScriptCode) -> Offer:
+    """Raises RpcError if the code must not go to the members."""
+    try:
+        return offer_of(code, allowed_names=job.allowed_keys())
+    except BadOffer as error:
+        raise job_invalid(f"nothing was offered, because the script {error}") from None
+
+
+async def stored_offer(job: LocalJob, offer: Offer) -> str:
+    """Store an offer, so that a job can name it. Returns its hash. Raises RpcError."""
+    try:
+        return await job.attachments.store_offer(offer)
+    except OSError as error:
+        message = f"the offered script cannot be stored: {error.strerror or error}; check the disk"
+        raise RpcError(Code.STORE_FAILED, message) from None
 
 
 async def origin_of(job: LocalJob, parent: str, *, best: bool, evaluates: bool) -> Origin:

@@ -2,11 +2,13 @@
 
 These are the description of its data columns, and its model code. The job's text then contains only
 their SHA-256 hashes (`data.attached`, `model.attached`), so its signature covers them too. A peer
-fetches them from a neighbour before it needs them.
+fetches them from a neighbour before it needs them. An offered script (`experiment.script`) always
+travels in this way.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 from collections.abc import Callable
@@ -15,8 +17,11 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
 
+import msgspec
 import trio
 
+from daemon.job.offers.files import BadOffer, checked_offer
+from daemon.job.offers.files import Offer as ScriptOffer
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.system.files import remove, write_whole
 from learner.job.reading import MAX_JOB_BYTES, job_from_table
@@ -92,6 +97,35 @@ class Attachments:
         # This is None if the code is short, and so is in the job itself.
         attached_code = await trio.to_thread.run_sync(self._load_json, job.model.attached)
         return attached_code if isinstance(attached_code, str) else job.model.code
+
+    async def store_offer(self, offer: ScriptOffer) -> str:
+        """Store a script that this peer is to offer, and return its hash. Raises OSError."""
+        return await trio.to_thread.run_sync(self._store, msgspec.to_builtins(offer))
+
+    async def offer(self, digest: str, *, may_fetch: bool = True) -> ScriptOffer | None:
+        """Return the offered script with this hash; None if it is not here, and no neighbour has
+        given it. Raises BadOffer."""
+        if may_fetch and not await self._fetch_if_missing(digest):
+            return None
+        try:
+            table = await trio.to_thread.run_sync(self._load_json, digest)
+        except SchemaError:
+            raise BadOffer("is not valid JSON") from None
+        return None if table is None else await trio.to_thread.run_sync(checked_offer, table)
+
+    async def keep_offers(self, current: Callable[[], str]) -> None:
+        """Fetch the offered script whose hash is `current`, until cancelled. A peer that does not
+        run it may be the only neighbour of one that does."""
+        fetched = ""
+        while True:
+            if (digest := current()) in ("", fetched):
+                await self._local.news()
+                continue
+            with contextlib.suppress(OSError):  # the disk is full
+                if await self._fetch_if_missing(digest):
+                    fetched = digest
+                    continue
+            await trio.sleep(RETRY_S)
 
     def _reattach(self, job: Job) -> Job | None:
         """Put the stored attachments back into a job; return None if one is missing.

@@ -56,6 +56,7 @@ class JobBoard:
         code: str = "ask",
         file: str = "gossipd.toml",
         max_base_gb: float = math.inf,
+        script: str = "",
         is_outside: Callable[[], bool] = lambda: False,
         last_group: Callable[[], str] = lambda: "",
         spends_again: Callable[[str], bool] = lambda run: False,
@@ -77,6 +78,7 @@ class JobBoard:
             code=code,
             max_base_gb=max_base_gb,
             file=file,
+            script=script,
         )
         self.approve = approve
         self._is_outside = is_outside
@@ -151,6 +153,8 @@ class JobBoard:
             posted.text,
             lowered_for=posted.run if approves_lower_threshold else "",
             repeat_of_owner=posted.run if is_repeat else "",
+            script=self.approval.script,
+            script_run=self.approval.script_run,
         )
 
     def post(self, posted: PostedJob) -> bool:
@@ -243,10 +247,13 @@ class JobBoard:
 
     def _why_job_waits(self, posted: PostedJob) -> str:
         """Return why a job needs the owner's approval, or '' if it does not."""
-        # The order matters. After a restore, no earlier approval counts. A job that gives away
-        # more needs an approval of exactly this run, so it is checked before standing approvals.
+        # The order matters. After a restore, no earlier approval counts. No approval of a run
+        # stands for that of a script. A job that gives away more needs an approval of exactly this
+        # run, so it is checked before standing approvals.
         if self.is_restored:
             return f"{RESTORED}, so {posted.job.name} needs your approval"
+        if self.has_unread_offer(posted):
+            return f"the job {posted.job.name} offers a script that would run on this machine"
         if posted.run == self.approval.run:
             return ""
         if weakened := self._weakening_by(posted.job):
@@ -260,6 +267,18 @@ class JobBoard:
             if approved is not None and approved.privacy.active:
                 reason += f", and spend another ε = {posted.job.privacy.epsilon:g}"
         return reason or self._why_script_waits(posted)
+
+    def may_run_offer(self, job: Job) -> bool:
+        """Whether the owner has approved exactly the script that a job offers, and allows it."""
+        limits = self.limits
+        is_approved = self.approval.script == limits.offer_terms(job) and not self.is_restored
+        return limits.runs_offer(job) and is_approved and not limits.offer_refusal()
+
+    def has_unread_offer(self, posted: PostedJob) -> bool:
+        """Whether another member's job waits until the owner has approved its script."""
+        if posted.run == self.own_run or not self.limits.runs_offer(posted.job):
+            return False
+        return self.is_restored or self.approval.script != self.limits.offer_terms(posted.job)
 
     def _why_script_waits(self, posted: PostedJob) -> str:
         """Starting a script allows a private job's ε once, as an approval does."""

@@ -8,6 +8,8 @@ Rules kept here:
   less;
 - an approval of a script's run covers the script's other runs with the same config, unless they
   are private;
+- an offered script runs only if its text is the last one that the owner has approved by its hash.
+  That approval holds for later runs, but no other approval extends to another text;
 - a job can ask the sites to lower their threshold for small cells. An approval of that is for one
   run, so its owner is asked again about the next.
 """
@@ -40,6 +42,10 @@ class Approval:
     # 'yes' if a standing approval also covers a few new records in the owner's data; otherwise ''.
     # Owners are told so since 0.6.0, and their earlier approvals do not cover that.
     covers_growth: str = ""
+    # The last offered script that the owner has read (`OwnerLimits.offer_terms`), and the run with
+    # which it was approved. Only `job.approve` sets them, and no submission does.
+    script: str = ""
+    script_run: str = ""
 
     @property
     def covers_later_jobs(self) -> bool:

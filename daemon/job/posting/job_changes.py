@@ -34,6 +34,8 @@ def changes_between(approved: Job, job: Job) -> dict[str, str]:
             continue
         if key in CODE_KEYS:
             changes[key] = "the code of the model"
+        elif key == "experiment.script":
+            changes[key] = "the offered script"
         elif key == "study.sites":
             changes[key] = _changed_sites(approved.study.sites, job.study.sites)
         else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from daemon.job.offers.command import can_be_confined, takes_offers
 from gossipd.bases.pin import megabytes
 from gossipd.launch import NO_STUDY, has_study
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
@@ -15,7 +16,7 @@ from gossipd.system import shell
 from learner.job.reasons import CODE, FAILED, LARGE_BASE, PRIVACY, UNMASKED
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
-from learner.sandbox.confinement import code_refusal
+from learner.sandbox.confinement import UNCONFINED, code_refusal
 
 
 @dataclass(slots=True)
@@ -29,6 +30,36 @@ class OwnerLimits:
     code: str  # whether to ask about a job that brings code, or refuse it (learner.code)
     max_base_gb: float  # the size limit for a pretrained model, in GB (bases.max_gb)
     file: str  # the name of the settings file, for the messages
+    script: str = ""  # the owner's training command (learner.script)
+
+    def runs_offer(self, job: Job) -> bool:
+        """Whether the job offers a script, and the owner's command would run it."""
+        return bool(job.experiment.script) and takes_offers(self.script)
+
+    @property
+    def confines_offers(self) -> bool:
+        """Whether an offered script runs in the sandbox."""
+        return self.code != UNCONFINED
+
+    def offer_terms(self, job: Job) -> str:
+        """Name what an approval of the job's offer is for: its text, and whether it is confined."""
+        return f"{job.experiment.script} {'confined' if self.confines_offers else 'unconfined'}"
+
+    def offer_refusal(self) -> Message:
+        """Return why no offered script runs here, whatever its text; empty if one may."""
+        if refusal := code_refusal(self.code, self.file):
+            return refusal.prefixed("the job offers a script, and ")
+        if self.confines_offers and not can_be_confined(self.script):
+            return Message(
+                "the job offers a script, and only a command that begins with Python can be"
+                " confined",
+                Remedy(
+                    "name the Python of your environment in --train; or, if you trust the leader,"
+                    f' set learner.code = "{UNCONFINED}" in {self.file}',
+                    page=ASK_OPERATOR,
+                ),
+            )
+        return NO_MESSAGE
 
     def not_allowed(self, names: Iterable[str]) -> list[str]:
         """Return the names in `names` that jobs from the network may not use."""
@@ -95,6 +126,8 @@ class OwnerLimits:
                 f"the job brings code along ({file_name}), and ",
                 page=f"the study brings its own program ({file_name}), and ",
             )
+        if self.runs_offer(job) and (refusal := self.offer_refusal()):
+            return refusal
         # `local_names` lists the code, files and downloads that the job would use on this machine.
         not_allowed = self.not_allowed(job.local_names(own_data=bool(self.source)))
         if not not_allowed:

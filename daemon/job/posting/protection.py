@@ -7,7 +7,8 @@ that names it. No standing approval, flag or restart replaces that. More means:
 - more recipients;
 - other data: a source, a column, a total or a part of the model that was not used before.
 
-Code needs no comparison, because an approval always names its hash (`consent.why_asked`).
+Code needs no comparison, because an approval always names its hash: that of a model's code
+(`consent.why_asked`), and that of an offered script (`Approval.script`).
 """
 
 from __future__ import annotations

@@ -57,6 +57,8 @@ APPROVAL_KEYS = (
     LOWERED_KEY,
     "job_approved_repeat",
     "job_approved_growth",
+    "job_approved_script",
+    "job_approved_script_run",
 )
 PERMITTED = "permitted"  # the store's key for the names from `permit`
 # The store's key for the time and version of the last job that this peer signed.
@@ -170,6 +172,7 @@ class JobSpreader:
         stays_standing: bool = False,
         members: Collection[str] | None = (),
         lowers: bool = False,
+        script: str = "",
     ) -> None:
         """Store the owner's approval of a job. Raises StoreFailed.
 
@@ -179,6 +182,7 @@ class JobSpreader:
         - `members`: the peer ids of the approved partners in secure sums. None leaves that list
           open, so that members are added as they arrive.
         - `lowers`: also approve the job's request to share statistics of fewer records.
+        - `script`: the `offer_terms` that the owner has read; '' keeps the last approved ones.
         """
         is_standing = later or stays_standing
         # A new standing approval also covers a small growth of the owner's data. One that merely
@@ -190,6 +194,8 @@ class JobSpreader:
             kind=kind_of(posted.job) if is_standing else "",
             lowered_for=posted.run if lowers else "",
             covers_growth="yes" if covers_growth else "",
+            script=script or self.board.approval.script,
+            script_run=posted.run if script else self.board.approval.script_run,
         )
         # WITHDRAWAL_UNKNOWN is the stored form of `board.is_restored`, which an approval ends.
         entries = _approval_entries(approval) | {WITHDRAWAL_UNKNOWN: ""}

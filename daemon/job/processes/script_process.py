@@ -9,46 +9,60 @@ Rules kept here:
 - a script that ends with exit code 0, or before its first turn, is not restarted: it has finished,
   or it has a mistake that its owner must correct. It starts again with `gossipctl train start`, or
   with the next job, such as the first run with other hyperparameters;
-- a script that has to end gets time to save. All of its processes end with it.
+- a script that has to end gets time to save. All of its processes end with it;
+- a command with {offer} starts only the text that the owner has approved (`daemon.job.offers`).
 """
 
 from __future__ import annotations
 
 import contextlib
-import logging
-import os
-import subprocess
-from collections.abc import Callable
-from typing import BinaryIO
+import re
+from collections.abc import AsyncIterator, Callable
+from functools import partial
 
 import trio
 
 from daemon.config.remembered import NO_SCRIPT_DIR
 from daemon.config.settings import Config
-from daemon.job.life import Activity, State
+from daemon.job.life import Activity, State, Status
+from daemon.job.offers.broker import Broker
+from daemon.job.offers.command import OfferedCommand, takes_offers
+from daemon.job.offers.files import BadOffer
+from daemon.job.posting.attachments import RETRY_S, Attachments
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
-from daemon.job.processes.process_log import bound_log, last_line
+from daemon.job.posting.posted_job import PostedJob
+from daemon.job.processes.process_log import last_line
+from daemon.job.processes.script_child import (
+    Launch,
+    log_failed_start,
+    open_script,
+    script_variables,
+)
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import AVERAGES, SCRIPT, STARTING
-from gossipd.cores import script_thread_variables
+from gossipd.client import BROKER
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
-from gossipd.script_path import script_path_variables
-from gossipd.system import shell
-from gossipd.system.files import is_disk_full, replace
-from gossipd.system.processes import Kind, ProcessTree, open_log, popen_arguments
-
-log = logging.getLogger("gossipd.train")
+from gossipd.system import channels, shell
+from learner.job import reasons
+from learner.job.settings import Job
 
 # The delay before a restart doubles up to the maximum. It is reset after a script has run for
 # STABLE_S.
 FIRST_RESTART_S = 0.5
 MAX_RESTART_S = 60.0
 STABLE_S = 120.0
-# How long a script may take to save after it was told to finish, and to end after SIGTERM.
-SAVE_S = 30.0
-TERMINATE_S = 5.0
-COMMAND_NOT_FOUND = 127  # the exit code that a shell gives a command that cannot be started
+SAVE_S = 30.0  # how long a script may take to save after it was told to finish
+MISSING_MODULE = re.compile(r"ModuleNotFoundError: No module named '(\w+)'")
+IN_SANDBOX = Remedy(
+    "it runs in a sandbox without the network; name its files in --train or learner.code_reads",
+    page="",
+)
+NO_OFFER = Status(
+    State.STOPPED,
+    Message("this peer runs the script that the leader offers, and the leader has offered none"),
+    reasons.NO_OFFER,
+)
 
 
 class ScriptProcess:
@@ -60,6 +74,7 @@ class ScriptProcess:
         board: JobBoard,
         config: Config,
         notices: Notices,
+        attachments: Attachments,
         *,
         may_run: Callable[[], bool],
     ) -> None:
@@ -68,12 +83,15 @@ class ScriptProcess:
         self._local = local
         self._board = board
         self._notices = notices
+        self._attachments = attachments
+        self._takes_offers = takes_offers(config.learner.script)
         self._followed_start = 0  # the last result of `_leaders_start` that has started the script
         self._config = config
         self._log = config.data_dir / "script.log"
         # `_problem` says why the script is not restarted, and `_crash` why it is being restarted.
         self._problem = NO_MESSAGE
         self._crash = NO_MESSAGE
+        self._problem_code = ""  # the reason code of `_problem`, if it has one of its own
         # An *attempt* begins with each call of `retry`: whenever training restarts, as for a new
         # job. A script can outlive the attempt for which it was started.
         self._attempt = 0
@@ -86,8 +104,8 @@ class ScriptProcess:
         owner.
         """
         if self._problem:
-            return Activity(State.FAILED, self._problem)
-        if self._config.learner.script:
+            return Activity(State.FAILED, self._problem, reason_code=self._problem_code)
+        if self._has_command():
             return Activity(State.NO_SCRIPT, self._crash or "the training script is starting")
         folder = str(self._config.data_dir)
         if shell.IS_WINDOWS:  # cmd and PowerShell set variables in different ways
@@ -126,10 +144,7 @@ class ScriptProcess:
                 continue
             # Only `retry` lets such a script start again.
             if code == 0 or not had_turn:
-                self._problem = self._why_ended(code)
-                self._local.report(
-                    "script.ended", {"exit_code": code, "reason": str(self._problem)}
-                )
+                self._on_ended(code)
                 continue
             wait_s = FIRST_RESTART_S if trio.current_time() - began > STABLE_S else wait_s
             reason = last_line(self._log) or f"exit code {code}"
@@ -144,7 +159,13 @@ class ScriptProcess:
         state = self._local.progress.state
         is_missing = state is State.NO_SCRIPT and not self._problem
         is_awaited = state.is_finished and self._leaders_start() > self._followed_start
-        return (is_missing or is_awaited) and self._may_run()
+        return (is_missing or is_awaited) and self._may_run() and self._has_command()
+
+    def _has_command(self) -> bool:
+        """Whether this daemon has a script to start for the current job."""
+        if not self._takes_offers:
+            return bool(self._config.learner.script)
+        return self._board.posted is not None and self._is_offered(self._board.posted.job)
 
     def _leaders_start(self) -> int:
         """Return the Unix time at which another member, the leader, has started a script that has
@@ -165,16 +186,25 @@ class ScriptProcess:
         self._scope.cancel()
         await self._ended.wait()
 
-    def _why_ended(self, code: int) -> Message:
+    def _on_ended(self, code: int) -> None:
+        """Note why the script is not started again."""
         again = Remedy(
             "gossipctl train start runs it again", page=f"{ASK_OPERATOR} to run it again"
         )
-        if code == 0:
-            return Message("the training script has ended", again)
         line = last_line(self._log) or f"exit code {code}"
-        return Message(
-            f"the training script failed before its first turn: {line}", f"see {self._log}", again
-        )
+        finding = f"the training script failed before its first turn: {line}"
+        self._problem_code = ""
+        if code == 0:
+            self._problem = Message("the training script has ended", again)
+        elif missing := MISSING_MODULE.match(line):
+            lacking = f"the training script needs the package {missing[1]}, which its Python lacks"
+            self._problem = Message(lacking, "install it there", again)
+            self._problem_code = reasons.NO_PACKAGE
+        elif self._takes_offers and self._board.limits.confines_offers:
+            self._problem = Message(finding, f"see {self._log}", IN_SANDBOX, again)
+        else:
+            self._problem = Message(finding, f"see {self._log}", again)
+        self._local.report("script.ended", {"exit_code": code, "reason": str(self._problem)})
 
     async def _run_once(self) -> tuple[int, int | None]:
         """Run the script. Returns its exit code, and the last attempt in which it has begun a turn
@@ -182,97 +212,93 @@ class ScriptProcess:
         """
         code = 0
         attempt_at_last_turn: int | None = None
+        approved_script = self._board.approval.script
 
         async def watch() -> None:
             nonlocal attempt_at_last_turn
-            while True:
+            # The text that runs must not take part in a run of the next approved text.
+            while not self._takes_offers or self._board.approval.script in ("", approved_script):
                 # The network has accepted the script's model, so its turns have begun.
                 if self._local.progress.state.has_joined:
                     attempt_at_last_turn = self._attempt
                 await self._local.news()
+            self._scope.cancel()
 
-        try:
-            process, tree = await self._start()
-        except (OSError, ValueError) as error:
-            with contextlib.suppress(OSError):  # the disk is full; the status has the exit code
-                self._log.write_text(f"{self._config.learner.script}: {error}\n", encoding="utf-8")
-            return COMMAND_NOT_FOUND, None
         self._ended = trio.Event()
         try:
-            async with trio.open_nursery() as nursery:
+            async with trio.open_nursery() as nursery, contextlib.AsyncExitStack() as stack:
                 self._scope = nursery.cancel_scope
-                nursery.start_soon(watch)
-                nursery.start_soon(bound_log, self._log)
-                code = await process.wait()
+                try:
+                    launch = await stack.enter_async_context(self._launch(nursery))
+                    process = await stack.enter_async_context(open_script(launch, self._log))
+                except (OSError, ValueError) as error:
+                    code = log_failed_start(self._log, self._config.learner.script, error)
+                else:
+                    self._local.report(
+                        "script.started", {"pid": process.pid, "log": str(self._log)}
+                    )
+                    nursery.start_soon(watch)
+                    code = await process.wait()
                 nursery.cancel_scope.cancel()
         finally:
-            await _end(process, tree)
             self._ended.set()
         return code, attempt_at_last_turn
 
-    async def _start(self) -> tuple[trio.Process, ProcessTree]:
-        """Start the script in a process tree of its own, with its output in a new log file."""
+    @contextlib.asynccontextmanager
+    async def _launch(self, nursery: trio.Nursery) -> AsyncIterator[Launch]:
+        """Prepare the start of the owner's script, or of the offered one. A confined script's
+        broker runs in `nursery`. Raises OSError or ValueError."""
         config = self._config
         if (folder := config.learner.script_dir) and not await trio.Path(folder).is_dir():
             raise FileNotFoundError(NO_SCRIPT_DIR.format(folder))
-        with self._new_log() as output:
-            command, options = popen_arguments(
-                shell.split(config.learner.script),
-                Kind.TREE,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                env={**os.environ, **self._environment()},
-                cwd=config.learner.script_dir or None,
-            )
-            process = await trio.lowlevel.open_process(command, **options)
-        try:
-            tree = ProcessTree(process.pid)
-        except OSError:
-            process.kill()
-            raise
-        self._local.report("script.started", {"pid": process.pid, "log": str(self._log)})
-        return process, tree
-
-    def _new_log(self) -> BinaryIO:
-        """Open an empty log. The previous one is kept next to it, because it may have the traceback
-        of a crash. If the disk has no room for a new file, the script's output is dropped.
-        """
-        with contextlib.suppress(OSError):  # there is no previous log yet
-            replace(self._log, self._log.with_name(f"{self._log.name}.1"))
-        try:
-            self._log.write_bytes(b"")
-        except OSError as error:
-            if not is_disk_full(error):
-                raise
-            log.warning("the disk is full, so the script runs without %s", self._log)
-            return open(os.devnull, "wb")
-        return open_log(self._log)
-
-    def _environment(self) -> dict[str, str]:
+        words = shell.split(config.learner.script)
+        variables = script_variables(config, words)
         part = self._local.progress.part
         posted = self._board.posted
-        variables = {
-            "GOSSIPD_DATA_DIR": str(self._config.data_dir),
-            "GOSSIPD_SOCKET": str(self._config.control_socket),
-            "GOSSIPD_SUPERVISED": "1",
-            **script_path_variables(),
-        }
-        if self._config.job:
-            variables["GOSSIPD_JOB"] = self._config.job
-        if threads := self._config.learner.threads:
-            # Several processes are slow if each of them uses all cores.
-            variables["OMP_NUM_THREADS"] = str(threads)
-        else:
-            variables |= script_thread_variables(shell.split(self._config.learner.script))
         if part is not None and posted is not None:
             variables["GOSSIPD_DATA_PART"] = f"{part + 1}/{posted.job.partition.parts}"
-        return variables
+        if not self._takes_offers:
+            yield Launch(words, folder, variables)
+            return
 
+        assert posted is not None
+        command = await self._written_offer(posted.job)
+        if command.reach is None:
+            yield Launch(command.words, folder, variables)
+            return
+        broker = Broker(config, is_offered=partial(self._is_offered, posted.job))
+        own_end, scripts_end = channels.private_pair()
+        nursery.start_soon(broker.serve, own_end)
+        with scripts_end:
+            confined = command.confined(variables | {BROKER: str(scripts_end.fileno())})
+            yield Launch(confined, folder, variables, (scripts_end.fileno(),))
 
-async def _end(process: trio.Process, tree: ProcessTree) -> None:
-    with trio.CancelScope(shield=True):
-        for end in (tree.terminate, tree.kill):
-            end()
-            with trio.move_on_after(TERMINATE_S):
-                await process.wait()
+    async def _written_offer(self, job: Job) -> OfferedCommand:
+        """Write the files of the job's offer, if they are approved. Raises OSError or BadOffer."""
+        offer = await self._attachments.offer(job.experiment.script)
+        while offer is None:  # the stored copy was deleted, and no neighbour has one
+            await trio.sleep(RETRY_S)
+            offer = await self._attachments.offer(job.experiment.script)
+        command = self.offered_command(offer.main)
+        await trio.to_thread.run_sync(command.write, offer)
+        # Check this last: the job, the approval or the owner's settings may have changed meanwhile.
+        is_confined = command.reach is not None
+        if not self._is_offered(job) or is_confined != self._board.limits.confines_offers:
+            raise BadOffer("is no longer offered and approved")
+        return command
+
+    def _is_offered(self, job: Job) -> bool:
+        """Whether the script that `job` offers is the current job's, and may run."""
+        posted = self._board.posted
+        is_current = posted is not None and posted.job.experiment.script == job.experiment.script
+        return is_current and self._board.may_run_offer(job)
+
+    def offered_command(self, main: str) -> OfferedCommand:
+        """Return how this peer would run an offer whose script is the file `main`."""
+        return OfferedCommand.of(self._config, main, is_confined=self._board.limits.confines_offers)
+
+    def why_no_offer(self, posted: PostedJob) -> Status | None:
+        """Return an obstacle if this peer runs only offered scripts, and the job offers none."""
+        job = posted.job
+        lacks_script = self._takes_offers and job.trains_script and not job.experiment.script
+        return NO_OFFER if lacks_script and posted.run != self._board.own_run else None

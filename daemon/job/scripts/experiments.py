@@ -30,6 +30,7 @@ class KnownExperiment(msgspec.Struct):
     template_digest: str = ""  # '' unless this peer was the experiment's leader
     versions: dict[str, list[str]] = {}  # by a run's name: the ids of its versions, oldest first
     origin: Origin = Origin()
+    offer: str = ""  # the hash of the script that its last version has offered
 
 
 class Experiments:
@@ -64,6 +65,7 @@ class Experiments:
         if known is None or not are_equal(known.config, experiment.config):
             known = KnownExperiment(experiment.config, origin=Origin.of(posted.job))
             self._known[experiment.number] = known
+        known.offer = experiment.script
         known.versions.setdefault(experiment.run, []).append(posted.run)
         self._save()
 
@@ -125,6 +127,10 @@ class Experiments:
         """Return the ids of the versions of all runs of an experiment, the oldest first."""
         versions = [version for run in self._known[number].versions.values() for version in run]
         return sorted(versions, key=lambda version: int(version.partition("-")[0]))
+
+    def offer_of(self, number: int) -> str:
+        """Return the hash of the script that an experiment has offered last, or ''."""
+        return self._known[number].offer if number in self._known else ""
 
     def config_of(self, version: str) -> Config:
         """Return the config of a version; empty if it belongs to no experiment."""

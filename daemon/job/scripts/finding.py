@@ -93,6 +93,7 @@ class Request:
     - `fresh_after`: with --fresh, the job's version when the script started; otherwise None.
     - `code`: the keyed hash of the script's code (`daemon.job.state.run_code`); '' if unknown.
     - `origin`: from which model the leader's experiment is to begin.
+    - `offer`: the hash of the script that the leader offers. '' keeps that of its experiment.
     """
 
     name: str
@@ -101,6 +102,7 @@ class Request:
     fresh_after: int | None = None
     code: str = ""
     origin: Origin = field(default_factory=Origin)
+    offer: str = ""
 
     @property
     def is_plain(self) -> bool:
@@ -261,8 +263,9 @@ class RunFinder:
         return answer
 
     async def _find(self, request: Request, *, leads: bool) -> Answer:
-        if request.is_plain and request.origin.parent:
-            return Answer(Action.REFUSE, NEEDS_CONFIG.format("--from"))
+        if request.is_plain and (request.offer or request.origin.parent):
+            flag = "--offer" if request.offer else "--from"
+            return Answer(Action.REFUSE, NEEDS_CONFIG.format(flag))
         if request.is_plain:
             return await self._find_plain(request, leads=leads)
         if reason := self.why_no_experiments():
@@ -371,9 +374,15 @@ class RunFinder:
             parent=origin.parent,
             parent_best=origin.parent_best,
             parent_sha256=origin.parent_sha256,
+            script=request.offer or self._experiments.offer_of(number),
         )
-        if (answer := self._known_run(wanted) or self._refusal_to_skip(request)) is not None:
-            return answer
+        known = self._known_run(wanted)
+        # An unfinished run needs a new version to offer another text.
+        has_same_offer = posted is not None and posted.job.experiment.script == wanted.script
+        if known is not None and (known.is_finished or has_same_offer):
+            return known
+        if (refusal := self._refusal_to_skip(request)) is not None:
+            return refusal
         # With start = "continue", an interrupted run keeps its model. A new run still starts from
         # new weights or from its parent's, because a run of an experiment continues no other run
         # (`daemon.job.training.checkpoint_folders`).

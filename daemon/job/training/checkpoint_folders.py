@@ -15,7 +15,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from daemon.job.posting.posted_job import is_run_name
@@ -236,8 +236,10 @@ def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
 
 
 def _is_same_run_of_experiment(job: Job, earlier: Job | None) -> bool:
-    """This is also true if neither job belongs to an experiment."""
-    return job.experiment == (Experiment() if earlier is None else earlier.experiment)
+    """This is also true if neither job belongs to an experiment. A run may go on with an edit of
+    its offered script."""
+    before = Experiment() if earlier is None else earlier.experiment
+    return job.experiment == replace(before, script=job.experiment.script)
 
 
 def _version_of(run: str) -> int:

@@ -25,6 +25,7 @@ from learner.metadata.totals import asked_threshold, has_totals
 # The names of the actions in the audit log.
 USED = "data.used"
 CHANGED = "totals.data_changed"
+NOT_ASKED = "not asked"
 APPROVING_ACTIONS = ("job.approve", "submitted")
 
 
@@ -40,6 +41,13 @@ async def record_use(local: LocalPeer, board: JobBoard, config: Config, posted: 
     if job.trains_script or (job.statistics.script and not job.trains):
         source = "what the owner's script reads"
     details = {"for": " and ".join(purposes), "data": source, **_approval_of(board, posted)}
+    if board.may_run_offer(job):
+        details["data"] = "what the offered script reads"
+        details["offered_script"] = board.approval.script
+        if details["approval"] == NOT_ASKED:
+            del details["setting"]
+            details["approval"] = "of the offered script"
+            details["approved_run"] = board.approval.script_run
     # A job may ask for a lower threshold for small cells, which the owner approves separately.
     if requested_threshold := asked_threshold(job):
         is_lowered = board.approval.lowered_for == posted.run
@@ -81,7 +89,7 @@ def _approval_of(board: JobBoard, posted: PostedJob) -> dict[str, str]:
     if posted.run == board.own_run:
         return {"approval": "submitted here"}
     if not board.is_approved(posted):  # it runs anyway, so the owner's setting needs no approval
-        return {"approval": "not asked", "setting": f"learner.approve = {board.approve}"}
+        return {"approval": NOT_ASKED, "setting": f"learner.approve = {board.approve}"}
     if posted.run == approval.run:
         approval_kind = "of this run"
     elif approval.kind:  # the kind of later jobs that it covers, or ''

@@ -104,7 +104,9 @@ class Supervisor:
         # {run: its last status}, if a finished run has given its place to another job. It then
         # keeps that status, and gets no new learner. Otherwise this is empty.
         self._resting: dict[str, Status] = {}
-        self.script = ScriptProcess(local, board, config, notices, may_run=self.may_run)
+        self.script = ScriptProcess(
+            local, board, config, notices, attachments, may_run=self.may_run
+        )
         self._stopped = False
         self._interruption = ("", "")  # the last run whose script was told to finish, and why
         self._extension = extension
@@ -387,7 +389,7 @@ class Supervisor:
             return Status(State.FAILED, posted.refused, self._board.refusal_code)
         if reason := self._board.unapproved:
             return Status(State.STOPPED, Message(reason, APPROVE), reasons.APPROVAL)
-        return None
+        return self.script.why_no_offer(posted)
 
     async def _run_until_failure(
         self, posted: PostedJob, learners: LearnerKeeper

@@ -42,6 +42,12 @@ class ScriptCode:
         return digest.hexdigest()
 
 
+def script_among(command: Sequence[str], folder: Path) -> Path | None:
+    """Find the script of a command that runs in `folder`: its first word that is a .py file."""
+    paths = (folder / word for word in command if word.endswith(".py"))
+    return next((path for path in paths if path.is_file()), None)
+
+
 def read_code(script: Path, *, depth: int = 0) -> ScriptCode:
     """Read a script with its modules. `depth` counts the packages around a script that runs with
     `python -m`. Raises OSError."""

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import socket
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from gossipd import broker
 from gossipd.client import UNREACHABLE, ControlError, Target, call
 from gossipd.script.model.tensors import Weights, dimension
 from gossipd.script.processes.preemption import refuse_if_preempted
@@ -77,9 +79,8 @@ def connect_to_learner(
 
 def try_to_connect(target: Target, weights: Weights, hello: Hello) -> Attachment | None:
     """Try the handshake once. Returns None if no learner accepts the script now. Raises Refused."""
-    path = _script_socket(target)
     with contextlib.suppress(OSError):
-        channel = JsonChannel(local_connections.connect(path))
+        channel = JsonChannel(_learner_connection(target))
         try:
             channel.send("hello", **hello.to_message())
             if (reply := channel.receive()) is not None:
@@ -87,6 +88,13 @@ def try_to_connect(target: Target, weights: Weights, hello: Hello) -> Attachment
         except ChannelClosed:  # the daemon ends, or the learner has another run
             channel.close()
     return None
+
+
+def _learner_connection(target: Target) -> socket.socket:
+    """Raises OSError if no learner listens."""
+    if broker.is_confined():
+        return broker.connection_for(broker.LEARNER)
+    return local_connections.connect(_script_socket(target))
 
 
 def _script_socket(target: Target) -> Path:

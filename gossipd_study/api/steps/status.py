@@ -24,6 +24,7 @@ from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
 from daemon.job.life import State
 from daemon.job.local_job import LocalJob
+from daemon.job.offers.command import takes_offers
 from daemon.job.state.roster import Standing, in_words, missing
 from daemon.job.state.run_table import is_in_table
 from daemon.node import Node
@@ -377,12 +378,13 @@ async def approval(
     again: Annotated[bool, "also if the owner has approved it"] = False,
 ) -> TermsToApprove | None:
     """What `gossipctl job approve` shows; null if nothing is to be approved."""
-    answer = await show(node, job)
+    answer = await show(node, job, with_offer=again and takes_offers(job.board.limits.script))
     if answer["job"] is None or not (again or consent.waits_for_owner(answer)):
         return None
     is_whole = again or bool(answer["unapproved"])
     if is_whole and answer["code"] and answer["code"]["text"] is None:
-        raise refused("The study's code has not arrived yet. Try again in a minute.")
+        problem = answer["code"]["script"]["problem"] if "script" in answer["code"] else ""
+        raise refused(problem or "The study's code has not arrived yet. Try again in a minute.")
     if takes_data(job):
         answer["unmeasured"] = sorted({*answer["unmeasured"], *steps_of(node).state.empty})
     if not answer["unapproved"]:

@@ -20,7 +20,7 @@ export function terms({ changes, summary, warnings, parts, code }) {
   return h(
     ".stack.terms",
     risks({ changes, summary, warnings }),
-    code && h("pre", { tabIndex: 0 }, code),
+    code && h("pre.wraps", { tabIndex: 0 }, code),
     summary.length ? folded("All details", parts.map(part)) : [h("h2", "Who takes part"), parts.map(part)],
     h(".row", h("button.plain", { onclick: () => print() }, "Print or save for your data protection officer")),
   );

@@ -9,9 +9,10 @@ from typing import Any
 from gossipd.script.runs.config_values import run_in_words, why_no_config, why_no_text
 from learner.schema import Problem, setting
 
-# The protocol versions that have added the section, and parents.
+# The protocol versions that have added the section, and parents and offers.
 EXPERIMENTS_SINCE = 21
 PARENTS_SINCE = 26
+OFFERS_SINCE = 26
 VERSION_ID = "[0-9]{1,20}-[0-9a-f]{16}"
 SHA256 = "[0-9a-f]{64}"
 
@@ -38,6 +39,12 @@ class Experiment:
         False, "whether that is its best model, and not its last one", since=PARENTS_SINCE
     )
     parent_sha256: str = setting("", "the hash of that model", since=PARENTS_SINCE)
+    script: str = setting(
+        "",
+        "the SHA-256 of the script that the leader offers",
+        since=OFFERS_SINCE,
+        continues=True,
+    )
 
     def __str__(self) -> str:
         return run_in_words(self.run, self.config)
@@ -52,6 +59,9 @@ def check_experiment(
     if parent != " " and not re.fullmatch(f"{VERSION_ID} {SHA256}", parent):
         hint = "leave it out, and write gossipd run --from RUN"
         problems.append(Problem(source, "experiment.parent", "is no run's id with a hash", hint))
+    if experiment.script and not re.fullmatch(SHA256, experiment.script):
+        hint = "leave it out, and write gossipd run --offer"
+        problems.append(Problem(source, "experiment.script", "must be a SHA-256 hash", hint))
     if not rounds and not experiment.parent:
         problems.append(Problem(source, "training.rounds", "must be at least 1, not 0"))
     if reason := why_no_config(experiment.config):

@@ -1,0 +1,29 @@
+"""Runs an offered training script in the sandbox (`daemon.job.offers.command`).
+
+    PYTHON -P launch.py learner.sandbox.script SANDBOX ARGUMENT…
+
+PYTHON is the owner's interpreter, so that the sandbox admits its packages. SANDBOX is JSON with a
+`Reach` and the script's environment. The confined process then becomes `PYTHON ARGUMENT…`, so that
+the script finds none of gossipd's modules loaded.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+
+from learner.sandbox.confinement import Reach, confine
+
+
+def main() -> None:
+    """Confine this process, and replace it by the script."""
+    sandbox = json.loads(sys.argv[1])
+    reach = Reach(**{name: tuple(paths) for name, paths in sandbox["reach"].items()})
+    confine(reach, skips_modes=True)
+    os.chdir(reach.write[0])
+    os.execve(sys.executable, [sys.executable, *sys.argv[2:]], sandbox["environment"])
+
+
+if __name__ == "__main__":
+    main()
