@@ -26,6 +26,7 @@ from cli.control.command import (
     shows,
     takes_run,
 )
+from cli.control.queue import add_queue_action
 from cli.control.run_names import finding_run
 from cli.control.runs import add_run_actions
 from cli.control.withdrawal import add_withdrawal_actions
@@ -95,6 +96,7 @@ def add_commands(commands: Commands) -> None:
         help="start from the initial model, not from the trained one",
     )
     add_run_actions(group)
+    add_queue_action(group)
     for name, help in (
         ("pause", "pause the job at all peers"),
         ("stop", "end the job's training at all peers, with a checkpoint"),

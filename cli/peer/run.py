@@ -17,6 +17,7 @@ def add_commands(commands: Any) -> None:
         "train with your own script, as a peer of a network",
         "gossipd run train.py --epochs 10", "gossipd run --join gossipd-… train.py",
         "gossipd run --set lr=0.03 --set epochs=5 train.py",
+        "gossipd run --queue --offer --set lr=0.03 train.py",
         "gossipd run --from 2 --best --set lr=0.001 train.py",
         "gossipd run torchrun --nproc-per-node 2 train.py", "gossipd run ./my-flower-app",
     ))  # fmt: skip
@@ -35,6 +36,7 @@ def add_commands(commands: Any) -> None:
     add("--join", action="append", metavar="TICKET", help="join a network (gossipctl invite)")
     add_set_flag(run)
     add("--fresh", action="store_true", help="repeat the experiment from new weights")
+    add("--queue", action="store_true", help="let the daemon run it, after earlier experiments")
     add("--offer", action="store_true", help="send the script to the other owners, to approve")
     add("--from", dest="parent", metavar="RUN", help="begin from the last model of this run")
     add("--best", action="store_true", help="with --from: begin from that run's best model")
@@ -43,6 +45,7 @@ def add_commands(commands: Any) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
+    from cli.peer.queueing import queue_script
     from cli.peer.script import run_script
     from cli.script_command import script_command
     from learner.schema import Problem, SchemaError
@@ -58,4 +61,4 @@ def _run(arguments: argparse.Namespace) -> int:
     is_program = not name.endswith(".py") and shutil.which(name) is not None
     if not is_program or Path(name, "pyproject.toml").is_file():
         arguments.script = script_command(Path(name), script_arguments) or arguments.script
-    return run_script(arguments, job)
+    return queue_script(arguments) if arguments.queue else run_script(arguments, job)

@@ -41,6 +41,7 @@ from daemon.job.posting.sizes import share_sizes
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.posting.withdrawals import Withdrawals
 from daemon.job.processes.kept_learner import StartLearner
+from daemon.job.queue.runner import QueueRunner
 from daemon.job.round.modes import exchange_of
 from daemon.job.scripts.code_check import CodeCheck
 from daemon.job.scripts.expected import ExpectedScript
@@ -199,6 +200,17 @@ class LocalJob:
             is_stopped=lambda: self._supervisor.is_stopped,
             why_interrupted=self._supervisor.why_interrupted,
         )
+        self.queue = QueueRunner(
+            local,
+            config,
+            self.board,
+            self.notices,
+            self.experiments,
+            self.expected_script,
+            why_halted=self._why_queue_waits,
+            has_script=self._has_script,
+        )
+        self.script.gives_way = lambda: bool(self.queue.entries.open)
         self.missed_runs = MissedRuns(
             local, self.board, self.experiments, partial(checkpoint_dir, config.data_dir)
         )
@@ -280,8 +292,18 @@ class LocalJob:
                 nursery.start_soon(self.extension.run, self._supervisor.open_table)
                 nursery.start_soon(self._supervisor.supervise)
                 nursery.start_soon(self.script.run)
+                nursery.start_soon(self.queue.run)
                 nursery.start_soon(self.expected_script.keep)
                 nursery.start_soon(self.code_check.keep)
+
+    def _why_queue_waits(self) -> str:
+        if not self.run_finder.leads(is_founder=False):
+            return "another member leads the job now; to take over: gossipctl job repeat"
+        withdrawal = self.board.unapproved if self.board.withdrawal else ""
+        return withdrawal or self.script_waits.interruption()
+
+    async def _has_script(self) -> bool:
+        return self.script.is_running or await self._supervisor.has_script()
 
     def _offered_script(self) -> str:
         return "" if self.posted is None else self.posted.job.experiment.script
@@ -293,10 +315,12 @@ class LocalJob:
     async def save(self) -> None:
         """Save a checkpoint, also in the middle of a round, before the process ends. A training
         script that this daemon has started ends as well."""
+        self.queue.is_closing = True
         await self._supervisor.save()
         self.provenance.update(at_once=True)
-        if self._supervises_script:
+        if self._supervises_script or self.queue.running:
             await self._supervisor.finish_script("the daemon stops")
+        await self.queue.wait_for_script()
 
     # The owner's commands.
 

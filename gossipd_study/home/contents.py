@@ -41,7 +41,7 @@ OWN_FOLDERS = (
     MODELS,
     KEPT_COPY,
     f"({JOB}/)?totals/{RUN}",
-    f"({JOB}/)?offered",
+    f"({JOB}/)?(offered|queue)",
     f"features/{FEATURES_NAME}",
     r"transfers/transfer-[0-9a-f]{16}\.part",
     rf"bases/(\.unused-)?{HASH}(\.partial|\.hub)?",

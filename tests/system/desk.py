@@ -46,6 +46,7 @@ def target_in(path):
     with open(path) as file:
         return float(file.read())
 """
+OPEN = ("waiting", "running")  # the states of an entry of the queue that has not ended
 JOB = {"model": {"name": "script"}, "training": {"evaluate_every": 1}, "algorithm": "dpsgd"}
 
 
@@ -136,6 +137,26 @@ class Desk:
         for name in names or ("alice",):
             wait_until(partial(has_ended, name), LIMIT_S, f"the end of run {number} at {name}")
         return self.runs()[number]
+
+    def queue(self):
+        """The leader's queue."""
+        return self.peers["alice"].call("queue.list")["entries"]
+
+    def until_queue_ends(self):
+        """Wait until no entry is open, and return their states."""
+        wait_until(lambda: self.queue()[-1]["state"] not in OPEN, LIMIT_S, "the end of the queue")
+        return [entry["state"] for entry in self.queue()]
+
+    def until_round(self, number, name="alice", **config):
+        """Wait until a run with these values has reached a round."""
+
+        def has_reached():
+            values = self.peers[name].call("job.show")["job"]["experiment"]["config"]
+            status = self.peers[name].call("train.status")
+            is_training = status["state"] == "training" and status["round"] >= number
+            return is_training and config.items() <= values.items()
+
+        wait_until(has_reached, LIMIT_S, f"round {number} of {config} at {name}")
 
     def until_status(self, name, text):
         def has_text():

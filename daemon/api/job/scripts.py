@@ -18,11 +18,12 @@ from typing import Annotated, Any, cast
 import msgspec
 import trio
 
+from daemon.control.access import HAS_HOME
 from daemon.control.bodies import until_client_leaves
 from daemon.control.declaring import Audit, WithoutDaemon, method
 from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
-from daemon.job.offers.files import BadOffer, Offer, offer_of
+from daemon.job.offers.files import BadOffer, offer_of
 from daemon.job.posting.secret_keys import store_keys
 from daemon.job.scripts import parents
 from daemon.job.scripts.finding import Action, Answer, Request
@@ -165,13 +166,34 @@ async def prepare(
     offer: Annotated[str, "the absolute path of the script that it offers; or ''"] = "",
 ) -> RunStart:
     """For gossipd run: check how the leader's next experiment is to begin."""
+    if offer:
+        check_local_caller("send a file to the members")
+    offered = await read_script(offer) if offer else None
+    return await start_of(node, job, parent, best=best, evaluates=evaluates, offered=offered)
+
+
+def check_local_caller(action: str) -> None:
+    """Raise RpcError unless the caller is the daemon's user, who could do that anyway."""
+    if not HAS_HOME.get():
+        raise RpcError(Code.NOT_ALLOWED, f"no token may {action}; use the daemon's control socket")
+
+
+async def start_of(
+    node: Node,
+    job: LocalJob,
+    parent: str,
+    *,
+    best: bool,
+    evaluates: bool,
+    offered: ScriptCode | None,
+) -> RunStart:
+    """Check how an experiment of the leader is to begin, and store its offer. Raises RpcError."""
     if not job.run_finder.leads(is_founder=node.credentials.is_founder):
         raise refused(NOT_LEADER)
-    origin = await origin_of(job, parent, best=best, evaluates=evaluates)
+    origin = await _origin_of(job, parent, best=best, evaluates=evaluates)
     start = cast("RunStart", msgspec.to_builtins(origin))
-    if offer:
-        offered = checked_own_offer(job, await read_script(offer))
-        start["offer"] = await stored_offer(job, offered)
+    if offered is not None:
+        start["offer"] = await _stored_offer(job, offered)
         start["offered_files"] = list(offered.files)
     return start
 
@@ -186,24 +208,18 @@ async def read_script(path: str) -> ScriptCode:
         raise RpcError(Code.BAD_PATH, f"the script cannot be read: {error}") from None
 
 
-def checked_own_offer(job: LocalJob, code: ScriptCode) -> Offer:
-    """Raises RpcError if the code must not go to the members."""
-    try:
-        return offer_of(code, allowed_names=job.allowed_keys())
-    except BadOffer as error:
-        raise job_invalid(f"nothing was offered, because the script {error}") from None
-
-
-async def stored_offer(job: LocalJob, offer: Offer) -> str:
+async def _stored_offer(job: LocalJob, code: ScriptCode) -> str:
     """Store an offer, so that a job can name it. Returns its hash. Raises RpcError."""
     try:
-        return await job.attachments.store_offer(offer)
+        return await job.attachments.store_offer(offer_of(code, allowed_names=job.allowed_keys()))
+    except BadOffer as error:
+        raise job_invalid(f"nothing was offered, because the script {error}") from None
     except OSError as error:
         message = f"the offered script cannot be stored: {error.strerror or error}; check the disk"
         raise RpcError(Code.STORE_FAILED, message) from None
 
 
-async def origin_of(job: LocalJob, parent: str, *, best: bool, evaluates: bool) -> Origin:
+async def _origin_of(job: LocalJob, parent: str, *, best: bool, evaluates: bool) -> Origin:
     """Find the model from which an experiment is to begin. Raises RpcError."""
     if not parent:
         if best or evaluates:

@@ -80,6 +80,7 @@ class ScriptProcess:
     ) -> None:
         """`may_run` returns whether the job may run here."""
         self._may_run = may_run
+        self.gives_way: Callable[[], bool] = lambda: False  # whether the queue has other scripts
         self._local = local
         self._board = board
         self._notices = notices
@@ -99,13 +100,18 @@ class ScriptProcess:
         self._ended = trio.Event()  # set while no script runs
         self._ended.set()
 
+    @property
+    def is_running(self) -> bool:
+        """Whether a script that this daemon has started is running."""
+        return not self._ended.is_set()
+
     def while_missing(self, reason: str) -> Activity:
         """Return what the status shows while the learner waits for a script, with advice for the
         owner.
         """
         if self._problem:
             return Activity(State.FAILED, self._problem, reason_code=self._problem_code)
-        if self._has_command():
+        if self._has_command() or self.gives_way():
             return Activity(State.NO_SCRIPT, self._crash or "the training script is starting")
         folder = str(self._config.data_dir)
         if shell.IS_WINDOWS:  # cmd and PowerShell set variables in different ways
@@ -159,7 +165,8 @@ class ScriptProcess:
         state = self._local.progress.state
         is_missing = state is State.NO_SCRIPT and not self._problem
         is_awaited = state.is_finished and self._leaders_start() > self._followed_start
-        return (is_missing or is_awaited) and self._may_run() and self._has_command()
+        may_start = self._may_run() and self._has_command() and not self.gives_way()
+        return (is_missing or is_awaited) and may_start
 
     def _has_command(self) -> bool:
         """Whether this daemon has a script to start for the current job."""

@@ -63,6 +63,11 @@ class ExpectedScript:
             self._script_run = ""
             self._local.touch()
 
+    @property
+    def has_launcher(self) -> bool:
+        """Whether `gossipd run` or the queue is running a script."""
+        return self._launchers > 0
+
     def on_sent_to(self, run: str) -> None:
         """Record that this peer's script is about to attach to the run with this id."""
         if run != self._script_run:

@@ -119,6 +119,21 @@ class ScriptEndedEvent(TypedDict):
     reason: Annotated[str, "how it has ended, and how to run it again"]
 
 
+class QueueStartedEvent(TypedDict):
+    """The script of an entry of the queue has been started."""
+
+    number: Annotated[int, "the entry's"]
+    log: Annotated[str, "the file with its output"]
+
+
+class QueueEndedEvent(TypedDict):
+    """An entry of the queue has ended."""
+
+    number: Annotated[int, "the entry's"]
+    state: Annotated[str, "finished, failed or cancelled"]
+    reason: Annotated[str, "why it has failed, or ''"]
+
+
 class ModelImportedEvent(TypedDict):
     """A file has replaced this peer's model."""
 
@@ -182,6 +197,8 @@ INFORMATION: Mapping[str, object] = {
     "script.died": Annotated[
         DiedEvent, "The training script has crashed, and will be started again."
     ],
+    "queue.started": QueueStartedEvent,
+    "queue.ended": QueueEndedEvent,
     "model.imported": ModelImportedEvent,
     "peer.blocked": Annotated[
         BlockEvent, "The owner has excluded a peer from this peer's training."

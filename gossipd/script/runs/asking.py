@@ -2,7 +2,8 @@
 
 The daemon begins a new run after an edit, unless the edited script's last run is unfinished. The
 owner is then asked. Without a terminal the run goes on, because a batch job that was requeued must
-not lose its progress. The run's record shows the edit.
+not lose its progress. The run's record shows the edit. An entry of the queue keeps its code, so
+other code is another entry, and begins a new run.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from gossipd.client import ControlError, Target, call
 from gossipd.script.runs.code import own_digest
 from gossipd.script.runs.config import fresh_after
-from gossipd.script.runs.config_values import FRESH, START, Config
+from gossipd.script.runs.config_values import FRESH, QUEUED, START, Config
 from gossipd.script.terminal import say
 from gossipd.system.console import can_ask
 
@@ -77,6 +78,8 @@ def _say_once(text: str) -> bool:
 
 
 def _wants_to_go_on() -> bool:
+    if QUEUED in os.environ:
+        return False
     if not can_ask():
         say(GOES_ON)
         return True

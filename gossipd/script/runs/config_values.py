@@ -21,6 +21,7 @@ Config = dict[str, Value]
 SET = "GOSSIPD_SET"  # --set, as a JSON object of texts: {"lr": "0.03"}
 FRESH = "GOSSIPD_FRESH"  # --fresh, as the job's version at the start; 0 without a job
 START = "GOSSIPD_START"  # --from, --offer and the like, as the result of script.prepare
+QUEUED = "GOSSIPD_QUEUED"  # --queue
 
 # With these limits, a config without lists takes at most 7 kB of ASCII, and a job may have 16 kB.
 MAX_KEYS = 48

@@ -1,0 +1,69 @@
+"""The leader's queue of experiments, beside real daemons."""
+
+import sys
+
+import pytest
+
+from gossipd.client import REFUSED, ControlError
+from tests.system.desk import LIMIT_S
+from tests.system.waiting import wait_until
+
+pytestmark = pytest.mark.posix
+
+ALONE = {"evaluate_every": 1, "min_peers": 1}
+SLOW = ("--set", "pause_s=0.1")
+
+
+def test_entries_keep_their_code_and_go_on_after_a_failure_or_a_cancellation(desk):
+    alice = desk.peers["alice"]
+    desk.submit(training=ALONE)
+    (desk.folder / "alice" / "fail").touch()
+    desk.ctl("alice", "job", "pause")
+    desk.run("--queue", "--set", "fail_in=2")
+    desk.run("--queue", "--set", "lr=0.5")
+    desk.run("--queue", "--set", "fail_in=9")
+    desk.edit("alice", "train.py", '+= config["lr"]', '+= 2 * config["lr"]')
+    folder = str(desk.folder / "alice")
+    command = [sys.executable, "train.py", "--data", "data.txt"]
+    alice.call("queue.add", command=command, folder=folder, values={"fail_in": 9})
+    desk.edit("alice", "parts/loading.py", "def target_in", "def renamed")
+    desk.ctl("alice", "job", "queue", "--cancel", "2")
+    assert "training is paused" in desk.ctl("alice", "job", "queue")
+
+    desk.ctl("alice", "job", "resume")
+    assert desk.until_queue_ends() == ["failed", "cancelled", "finished", "finished"]
+    assert [desk.runs()[number]["metrics"]["w"] for number in (2, 3)] == [5.0, 10.0]
+    lines = [" ".join(line.split()) for line in desk.ctl("alice", "job", "queue").splitlines()]
+    assert "3 finished 2 --set fail_in=9 train.py --data data.txt" in lines
+    assert "entry 1: ValueError: cannot use 2.5" in lines
+    assert "no entry 3" in desk.ctl("alice", "job", "queue", "--cancel", "3", code=REFUSED)
+
+
+@pytest.mark.parametrize("interruption", ["end", "kill", "stop"])
+def test_an_interrupted_entry_continues_its_run(desk, interruption):
+    desk.submit(training=ALONE)
+    desk.run("--queue", "--fresh", *SLOW)
+    desk.run("--queue", "--set", "lr=0.25")
+    desk.until_round(2)
+    if interruption == "stop":
+        desk.ctl("alice", "job", "stop")
+        wait_until(lambda: desk.queue()[0]["state"] == "waiting", LIMIT_S, "the script's end")
+        desk.ctl("alice", "job", "resume")
+    else:
+        getattr(desk.peers["alice"], interruption)()
+        desk.start("alice")
+    assert desk.until_queue_ends() == ["finished", "finished"]
+    runs = {number: (run["config"]["lr"], run["round"]) for number, run in desk.runs().items()}
+    assert runs == {1: (0.125, 4), 2: (0.25, 4)}
+
+
+def test_only_the_leader_queues_and_only_a_script(desk):
+    desk.give_script("bob")
+    bob = desk.start("bob")
+    desk.submit()
+    wait_until(lambda: bob.call("job.show")["job"], LIMIT_S, "the job")
+    folder = str(desk.folder / "bob")
+    with pytest.raises(ControlError, match="only the leader"):
+        bob.call("queue.add", command=[sys.executable, "train.py"], folder=folder)
+    with pytest.raises(ControlError, match="must name the script"):
+        desk.peers["alice"].call("queue.add", command=["true"], folder=folder)
