@@ -60,7 +60,8 @@ class Pace:
     def is_alone(self) -> bool:
         """Whether the last rounds, or all rounds of a short job, mixed with no other peer."""
         min_rounds = max(ALONE_ROUNDS, EXCHANGES * self._exchange_rounds)
-        return self.has_partners and self.alone_rounds >= min(min_rounds, self.job.training.rounds)
+        rounds = self.job.training.rounds  # 0 if the run only evaluates
+        return self.has_partners and 0 < min(min_rounds, rounds) <= self.alone_rounds
 
     def add(self, result: RoundResult) -> Verdict:
         self._count_alone(result)

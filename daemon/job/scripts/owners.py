@@ -66,6 +66,7 @@ MAX_OWNERS = 200  # overflow rule: with more owners, the missing owners are ente
 LAST_NOTICES_S = 5.0
 # As long as a learner waits for its script's evaluation.
 EVALUATION_S = 600.0
+SCORES_POLL_S = 1.0  # no event says that `training.start_wait_s` is over
 NOT_IN_TIME = "its script did not come in time"
 HAS_LEFT = "its daemon has stopped"
 IS_AWAY = "its daemon does not answer"
@@ -219,21 +220,20 @@ class RunOwners:
         attached gets `training.start_wait_s`, as it would before a first round."""
         local = self._local
         attached_until = trio.current_time() + self._job.training.start_wait_s
+
+        def awaited() -> set[str]:
+            self._note_expected()
+            missing = local.members.expected - self._have_posted()
+            is_late = trio.current_time() >= attached_until
+            return set(missing & local.members.ready if is_late else missing)
+
         with trio.move_on_at(attached_until + EVALUATION_S):
-            while True:
-                self._note_expected()
-                awaited = local.members.expected - self._have_posted()
-                is_late = trio.current_time() >= attached_until
-                if is_late:
-                    awaited &= local.members.ready
-                if not awaited:
-                    return
-                reason = f"the scores of {local.names_of(awaited)} have not come yet"
-                with (
-                    local.doing(Activity(State.WAITING, reason)),
-                    trio.move_on_at(math.inf if is_late else attached_until),
-                ):
-                    await local.news()
+            while peers := awaited():
+                reason = f"the scores of {local.names_of(peers)} have not come yet"
+                with local.doing(Activity(State.WAITING, reason)):
+                    while awaited() == peers:
+                        with trio.move_on_after(SCORES_POLL_S):
+                            await local.news()
 
     def _have_posted(self) -> set[str]:
         """Return the members that have called `post`."""
