@@ -7,14 +7,13 @@ and submits the job again with the result.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cli.confirmation import Confirmation, add_shown_flag, job_confirmation
-from cli.control.approval import YES, approve, confirmation_of, show_code
+from cli.control.approval import approve, confirmation_of, show_code
 from cli.control.catalogue import add_actions
 from cli.control.command import (
     SHORT,
@@ -29,12 +28,14 @@ from cli.control.command import (
 from cli.control.queue import add_queue_action
 from cli.control.run_names import finding_run
 from cli.control.runs import add_run_actions
+from cli.control.script_errors import add_errors_action
+from cli.control.sending import confirm
 from cli.control.withdrawal import add_withdrawal_actions
 from cli.job_files import job_in
 from cli.printable import printable_answer
 from cli.tables import number, table
 from daemon.job_commands import text_with_job
-from gossipd.client import REFUSED, USAGE, ControlError, Target, call
+from gossipd.client import REFUSED, ControlError, Target, call
 from gossipd.fingerprints import fingerprint
 
 if TYPE_CHECKING:
@@ -97,6 +98,7 @@ def add_commands(commands: Commands) -> None:
     )
     add_run_actions(group)
     add_queue_action(group)
+    add_errors_action(group)
     for name, help in (
         ("pause", "pause the job at all peers"),
         ("stop", "end the job's training at all peers, with a checkpoint"),
@@ -192,7 +194,7 @@ def _share(target: Target, arguments: Arguments) -> None:
     confirmation = _confirmation(
         target, "data share", scales_answer, params, "the job or your figures"
     )
-    _confirm(f"{figures(scales_answer)}\n\n{who_gets_them}", question, confirmation, arguments)
+    confirm(f"{figures(scales_answer)}\n\n{who_gets_them}", question, confirmation, arguments)
     present(lambda: call(target, "data.share", params), lambda _: "sent", arguments)
     confirmation.note_confirmed()
 
@@ -207,7 +209,7 @@ def _agree(target: Target, arguments: Arguments) -> None:
     proposal = agreement["run"], agreement["changed"]
     confirmation = _confirmation(target, "data agree", agreement, proposal, "the job or the scale")
     question = "Submit the job with this scale? Training begins anew."
-    _confirm(scales(agreement), question, confirmation, arguments)
+    confirm(scales(agreement), question, confirmation, arguments)
     params = {"run": agreement["run"], "shown": agreement["fingerprint"]}
     present(lambda: call(target, "data.agree", params), lambda _: "submitted", arguments)
     confirmation.note_confirmed()
@@ -220,20 +222,6 @@ def _confirmation(
     return job_confirmation(
         command, target, answer, current=fingerprint(content), what=what, look_again=look_again
     )
-
-
-def _confirm(text: str, question: str, confirmation: Confirmation, arguments: Arguments) -> None:
-    """Raise ControlError unless the owner agrees, with --yes or in the terminal."""
-    if arguments.yes or arguments.shown:
-        confirmation.check(arguments.shown)
-    if arguments.yes:
-        return
-    confirmation.note_shown()
-    print(text)
-    if not sys.stdin.isatty():
-        raise ControlError(USAGE, f"to agree without a terminal add --yes {confirmation.flag}")
-    if input(f"\n{question} [y/N] ").strip().lower() not in YES:
-        raise ControlError(REFUSED, "nothing was sent")
 
 
 def figures(answer: OwnScales) -> str:

@@ -67,6 +67,7 @@ KINDS = {
     "optimizer": "settings of the script's optimizer: all at the leader, else those that differ",
     "ballot": "this site's scores and number of validation records, by the script's `best`",
     "candidate": "a joint model that may be the best one, for a member that lacks it",
+    "error": "why the script has failed, encrypted for the leader",
     "code": "keyed and blinded hashes of the script's files, and whether they equal the leader's",
     "untrained": "hashes of the leader's buffers, or the names of those that differ here",
     "scores": "what the final model of a script's run scores here, after gossipctl sites --show",

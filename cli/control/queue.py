@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from cli.control.command import Arguments, Commands, present
 from cli.tables import table
+from cli.without_daemon import also_without_daemon
 from gossipd.client import Target, call
 from gossipd.system import shell
 
@@ -27,6 +28,7 @@ def add_queue_action(group: Commands) -> None:
     command.add_argument("--cancel", type=int, metavar="ENTRY", help="drop this entry, or end it")
 
 
+@also_without_daemon
 def _queue(target: Target, arguments: Arguments) -> None:
     if arguments.cancel is not None:
         entry = call(target, "queue.cancel", {"number": arguments.cancel})

@@ -44,6 +44,7 @@ from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.queue.runner import QueueRunner
 from daemon.job.round.modes import exchange_of
 from daemon.job.scripts.code_check import CodeCheck
+from daemon.job.scripts.errors import ScriptErrors
 from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.scripts.finding import RunFinder
@@ -185,6 +186,7 @@ class LocalJob:
             starts_script=bool(config.learner.script),
         )
         self.code_check = CodeCheck(local, self.notices, self.board)
+        self.script_errors = ScriptErrors(local, self.notices, self.board, self.script)
         self.script_waits = ScriptWaits(
             local, self.notices, self.board, is_stopped=lambda: self._supervisor.is_stopped
         )
@@ -295,6 +297,7 @@ class LocalJob:
                 nursery.start_soon(self.queue.run)
                 nursery.start_soon(self.expected_script.keep)
                 nursery.start_soon(self.code_check.keep)
+                nursery.start_soon(self.script_errors.keep)
 
     def _why_queue_waits(self) -> str:
         if not self.run_finder.leads(is_founder=False):

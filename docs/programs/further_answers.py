@@ -10,6 +10,7 @@ import json
 import random
 import secrets
 import subprocess
+import sys
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -22,6 +23,7 @@ from docs.programs.answers import JOB, START_S
 from docs.programs.home_answers import call_home
 from gossipd.events import Websocket
 from gossipd.launch import module_command
+from gossipd.system import shell
 from gossipd_study.page.steps.uploads import Uploads
 from learner.imports import torchvision
 
@@ -70,6 +72,7 @@ def further_answers() -> dict[str, Any]:
         _script(call, alone, Path(folder, "model"))
         _second_job(call, alone)
         _relay(call, alone, Path(folder, "relay"))
+        _script_error(call, alone, Path(folder, "west"))
     return call.answers
 
 
@@ -170,6 +173,20 @@ def _script(call: Recorder, peer: LocalPeer, folder: Path) -> None:
     call(peer, "script.fetch_model", name="fold0", max_bytes=4096)
     call(peer, "script.report", run=peer.call("job.show")["run"], metrics={"eval_loss": 0.25})
     call(peer, "script.expect", seconds=0)
+    call(peer, "script.errors")
+    call(peer, "script.keep_errors")
+    (folder / "train.py").write_text("import time; time.sleep(60)")
+    entry = call(peer, "queue.add", command=[sys.executable, "train.py"], folder=str(folder))
+    call(peer, "queue.list")
+    call(peer, "queue.cancel", number=entry["number"])
+
+
+def _script_error(call: Recorder, leader: LocalPeer, folder: Path) -> None:
+    command = shell.join([sys.executable, "-c", "open('scans.csv')"])
+    with local_peer("west", folder, ["--join", leader.ticket, "--train", command]) as west:
+        leader.call("job.submit", job={"model": {"name": "script"}})
+        _wait(lambda: west.call("script.errors")["own"] is not None, "the script's error")
+        call(west, "script.send_error", shown=west.call("script.errors")["own"]["shown"])
 
 
 def _second_job(call: Recorder, peer: LocalPeer) -> None:

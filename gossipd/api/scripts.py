@@ -49,6 +49,33 @@ class RecordedCode(TypedDict):
     is_recorded: Annotated[bool, "false if the run has ended, or is not the current one"]
 
 
+class OwnError(TypedDict):
+    """Why this peer's script has failed last."""
+
+    run: Annotated[str, "the id of its run"]
+    lines: Annotated[list[str], "exactly what would be sent: its last traceback, or its last lines"]
+    leader: Annotated[str, "the name of the member who would get it"]
+    is_sent: Annotated[bool, "whether it was sent"]
+    shown: Annotated[str, "the fingerprint of the text and that member, for script.send_error"]
+
+
+class ReceivedError(TypedDict):
+    """Why another owner's script has failed, as that owner says."""
+
+    peer: Annotated[str, "the sender's id"]
+    name: Annotated[str, "its name"]
+    run: Annotated[str, "the id of the run"]
+    lines: Annotated[list[str], "the text"]
+
+
+class ScriptErrors(TypedDict):
+    """The errors of the scripts that daemons have started."""
+
+    own: Annotated[OwnError | None, "null at the leader, or if none has failed since the start"]
+    sends_later_ones: Annotated[bool, "whether this leader gets later errors unasked"]
+    received: Annotated[list[ReceivedError], "the last ones of each member, the oldest first"]
+
+
 class AllowedKeys(TypedDict):
     """The keys whose values may go to all members, although they might be credentials."""
 

@@ -47,6 +47,7 @@ KINDS = {
     "optimizer": "settings of the script's optimizer, for all members",
     "ballot": "scores of the candidates for the best model, for all members",
     "candidate": "a joint model that may be the best one, for a site that lacks it",
+    "error": "why the script has failed, for the leader only",
     "code": "keyed and blinded hashes of the script's files, for all members",
     "untrained": "blinded hashes of the script's buffers, or the names of differing ones, for all",
     "job": "the job, with any figures of its columns",

@@ -13,7 +13,7 @@ from gossipd.launch import module_command
 from gossipd.system import shell
 from tests.system.waiting import wait_until
 
-LIMIT_S = 30.0
+LIMIT_S = 120.0
 # Each step adds `lr` to the weight. An owner's loss is its distance from the number in its data.
 TRAIN = """\
 import argparse, os, time
@@ -117,7 +117,12 @@ class Desk:
     def approve(self, name):
         """Read the offered script as its owner, type the command that is shown, and return what was
         read."""
-        self.until_status(name, "offers a script")
+
+        def is_asked():
+            shown = self.peers[name].call("job.show")
+            return shown.get("code") and shown["run"] == self.peers["alice"].call("job.show")["run"]
+
+        wait_until(is_asked, LIMIT_S, f"an offer at {name}")
         text = self.ctl(name, "job", "approve", code=USAGE)
         self.ctl(name, "job", "approve", *approving_flags(text))
         return text

@@ -14,6 +14,9 @@ import trio
 
 MAX_LOG_BYTES = 8 << 20
 CHECK_S = 1.0
+ERROR_CHARACTERS = 2000
+ERROR_LINES = 5  # of a log without a traceback
+TRACEBACK = "Traceback (most recent call last):"
 
 
 async def bound_log(log_file: Path) -> None:
@@ -47,4 +50,15 @@ def last_line(log_file: Path) -> str:
         log.seek(max(0, log.seek(0, os.SEEK_END) - 4096))
         lines = log.read().decode(errors="replace").splitlines()
         return next((line.strip()[:300] for line in reversed(lines) if line.strip()), "")
+    return ""
+
+
+def last_error(log_file: Path) -> str:
+    """Return a log's last traceback, or else its last lines. At most ERROR_CHARACTERS are kept,
+    from the end."""
+    with contextlib.suppress(OSError), log_file.open("rb") as log:
+        log.seek(max(0, log.seek(0, os.SEEK_END) - 4 * ERROR_CHARACTERS))
+        lines = log.read().decode(errors="replace").strip().splitlines()
+        starts = [place for place, line in enumerate(lines) if line.endswith(TRACEBACK)]
+        return "\n".join(lines[starts[-1] if starts else -ERROR_LINES :])[-ERROR_CHARACTERS:]
     return ""

@@ -18,6 +18,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
 from functools import partial
 
 import trio
@@ -32,7 +33,7 @@ from daemon.job.posting.attachments import RETRY_S, Attachments
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
-from daemon.job.processes.process_log import last_line
+from daemon.job.processes.process_log import last_error, last_line
 from daemon.job.processes.script_child import (
     Launch,
     log_failed_start,
@@ -65,6 +66,16 @@ NO_OFFER = Status(
 )
 
 
+@dataclass(frozen=True, slots=True)
+class ScriptError:
+    """Why a script has failed in the run with the id `run`. A private run has differential privacy
+    or secure aggregation."""
+
+    run: str
+    text: str
+    is_of_private_run: bool = False
+
+
 class ScriptProcess:
     """Starts and ends the training script of one peer."""
 
@@ -92,6 +103,7 @@ class ScriptProcess:
         # `_problem` says why the script is not restarted, and `_crash` why it is being restarted.
         self._problem = NO_MESSAGE
         self._crash = NO_MESSAGE
+        self.error: ScriptError | None = None  # the last one
         self._problem_code = ""  # the reason code of `_problem`, if it has one of its own
         # An *attempt* begins with each call of `retry`: whenever training restarts, as for a new
         # job. A script can outlive the attempt for which it was started.
@@ -148,6 +160,8 @@ class ScriptProcess:
             is_of_earlier_attempt = attempt_at_start != self._attempt
             if is_of_earlier_attempt and not has_crashed:
                 continue
+            if code != 0:
+                self._note_error(code)
             # Only `retry` lets such a script start again.
             if code == 0 or not had_turn:
                 self._on_ended(code)
@@ -192,6 +206,13 @@ class ScriptProcess:
             await self._ended.wait()
         self._scope.cancel()
         await self._ended.wait()
+
+    def _note_error(self, code: int) -> None:
+        if (posted := self._board.posted) is not None:
+            privacy = posted.job.privacy
+            is_private = privacy.active or privacy.secure_aggregation
+            text = last_error(self._log) or f"exit code {code}"
+            self.error = ScriptError(posted.run, text, is_of_private_run=is_private)
 
     def _on_ended(self, code: int) -> None:
         """Note why the script is not started again."""

@@ -22,7 +22,11 @@ REMEDIES = {
     reasons.NO_SCRIPT: (
         "its owner starts it with gossipd run SCRIPT, or finds a crash under --train in script.log"
     ),
-    reasons.FAILED: "its owner reads why with gossipctl status, then types: gossipctl train start",
+    reasons.FAILED: (
+        "its owner reads why with gossipctl status, then types: gossipctl train start. It can show"
+        " the leader a script's error with: gossipctl job errors --send"
+    ),
+    reasons.NO_PACKAGE: "its owner installs it, then types: gossipctl train start",
     reasons.STOPPED: "to go on, its owner types: gossipctl train start",
     reasons.PAUSED: "to go on, its owner types: gossipctl train resume",
     reasons.APPROVAL: "its owner types: gossipctl job approve",

@@ -146,6 +146,15 @@ class ComparedCode(msgspec.Struct, frozen=True, omit_defaults=True):
     is_same: bool = False
 
 
+class SealedError(msgspec.Struct, frozen=True):
+    """Why a member's script has failed in a run, encrypted for the member `leader` and in base64
+    (`daemon.job.scripts.errors`)."""
+
+    leader: ShortText
+    run: Annotated[str, msgspec.Meta(pattern=r"^[0-9]{1,20}-[0-9a-f]{16}\Z")]
+    sealed: Annotated[str, msgspec.Meta(max_length=12_000)]
+
+
 def _decode_pace(text: str) -> Pace:
     if (pace := Pace.read(text)) is None:
         raise ValueError("no possible pace")

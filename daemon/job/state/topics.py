@@ -118,6 +118,10 @@ UNTRAINED = _declare(
 )
 # The code of a member's script, as a keyed and as a blinded hash, and whether it is the leader's.
 CODE = _declare("code", values.json_codec(values.ComparedCode), reveals_metrics=True)
+# Why a member's script has failed, after `gossipctl job errors --send`. Only the leader reads it.
+ERROR = _declare(
+    "error", values.json_codec(values.SealedError), is_stored=True, reveals_metrics=True
+)
 # The network's signing key, encrypted for the deputies, and a deputy's confirmation that it has the
 # key.
 DEPUTIES = _declare("deputies", values.SEALED_KEYS, is_stored=True)

@@ -119,6 +119,13 @@ class ScriptEndedEvent(TypedDict):
     reason: Annotated[str, "how it has ended, and how to run it again"]
 
 
+class ErrorReceivedEvent(TypedDict):
+    """Another owner has sent the error of its script, which script.errors shows."""
+
+    peer: Annotated[str, "its id"]
+    run: Annotated[str, "the id of the run"]
+
+
 class QueueStartedEvent(TypedDict):
     """The script of an entry of the queue has been started."""
 
@@ -197,6 +204,7 @@ INFORMATION: Mapping[str, object] = {
     "script.died": Annotated[
         DiedEvent, "The training script has crashed, and will be started again."
     ],
+    "script.error_received": ErrorReceivedEvent,
     "queue.started": QueueStartedEvent,
     "queue.ended": QueueEndedEvent,
     "model.imported": ModelImportedEvent,

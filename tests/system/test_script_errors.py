@@ -1,0 +1,52 @@
+"""An owner shows the leader why its script has failed, beside real daemons."""
+
+import pytest
+
+from gossipd.client import REFUSED, USAGE, ControlError
+from tests.system.desk import LIMIT_S
+from tests.system.waiting import wait_until
+
+pytestmark = pytest.mark.posix
+
+
+def last_lines(peer):
+    return [error["lines"][-1] for error in peer.call("script.errors")["received"]]
+
+
+def test_an_error_leaves_only_as_its_owner_allows_and_only_for_the_leader(desk):
+    alice = desk.peers["alice"]
+    desk.give_script("bob")
+    bob = desk.start("bob", "train.py")
+    carol = desk.start("carol")
+
+    def fail_with(record):
+        """Let the next run fail at Bob with an error that quotes a record, and return that."""
+        (desk.folder / "bob" / "data.txt").write_text(record)
+        desk.submit()
+        desk.until_status("bob", record)
+        return bob.call("script.errors")["own"]
+
+    first = fail_with("Ann")
+    desk.ctl("bob", "job", "errors", "--send", "--yes", code=REFUSED)  # nothing was read
+    assert "'Ann'" in desk.ctl("bob", "job", "errors", "--send", code=USAGE)
+
+    fail_with("Ben")
+    with pytest.raises(ControlError, match="changed after you looked"):
+        bob.call("script.send_error", shown=first["shown"])
+    desk.ctl("bob", "job", "errors")
+    desk.ctl("bob", "job", "errors", "--send", "--yes")
+    wait_until(lambda: last_lines(alice), LIMIT_S, "the error")
+    assert "in target_in" in desk.ctl("alice", "job", "errors")
+    assert not fail_with("Cem")["is_sent"]
+
+    bob.call("script.send_error", shown=fail_with("Dora")["shown"], later=True)
+    wait_until(lambda: len(last_lines(alice)) == 2, LIMIT_S, "the second error")
+    fail_with("Emil")
+    wait_until(lambda: len(last_lines(alice)) == 3, LIMIT_S, "an error that is sent unasked")
+    desk.ctl("bob", "job", "errors", "--send", "never")
+    assert not fail_with("Finn")["is_sent"]
+
+    assert [line.split()[-1] for line in last_lines(alice)] == ["'Ben'", "'Dora'", "'Emil'"]
+    assert last_lines(carol) == []
+    assert not any(b"Dora" in file.read_bytes() for file in carol.data_dir.glob("state.db*"))
+    assert "why the script has failed" in desk.ctl("bob", "privacy", "sent")
