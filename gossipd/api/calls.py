@@ -16,6 +16,7 @@ from gossipd.api import (
     network,
     node,
     privacy,
+    queue,
     reach,
     record,
     relays,
@@ -325,6 +326,18 @@ class CallFunction(Protocol[Target]):
     ) -> privacy.PrivacyStatus: ...
     @overload
     def __call__(
+        self, target: Target, method: Literal["queue.add"], params: Params = None
+    ) -> queue.QueueEntry: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["queue.cancel"], params: Params = None
+    ) -> queue.QueueEntry: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["queue.list"], params: Params = None
+    ) -> queue.Queue: ...
+    @overload
+    def __call__(
         self, target: Target, method: Literal["relay.add"], params: Params = None
     ) -> relays.AddedRelay: ...
     @overload
@@ -349,6 +362,10 @@ class CallFunction(Protocol[Target]):
     ) -> scripts.FoundConfig: ...
     @overload
     def __call__(
+        self, target: Target, method: Literal["script.errors"], params: Params = None
+    ) -> scripts.ScriptErrors: ...
+    @overload
+    def __call__(
         self, target: Target, method: Literal["script.expect"], params: Params = None
     ) -> scripts.ExpectedScript: ...
     @overload
@@ -361,8 +378,24 @@ class CallFunction(Protocol[Target]):
     ) -> scripts.FoundRun: ...
     @overload
     def __call__(
+        self, target: Target, method: Literal["script.keep_errors"], params: Params = None
+    ) -> scripts.ScriptErrors: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["script.prepare"], params: Params = None
+    ) -> scripts.RunStart: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["script.record_code"], params: Params = None
+    ) -> scripts.RecordedCode: ...
+    @overload
+    def __call__(
         self, target: Target, method: Literal["script.report"], params: Params = None
     ) -> scripts.ReportedMetrics: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["script.send_error"], params: Params = None
+    ) -> scripts.ScriptErrors: ...
     @overload
     def __call__(
         self, target: Target, method: Literal["steps.add"], params: Params = None
@@ -703,6 +736,12 @@ class CallMethod(Protocol):
     @overload
     def __call__(self, method: Literal["privacy.show"], **params: Any) -> privacy.PrivacyStatus: ...
     @overload
+    def __call__(self, method: Literal["queue.add"], **params: Any) -> queue.QueueEntry: ...
+    @overload
+    def __call__(self, method: Literal["queue.cancel"], **params: Any) -> queue.QueueEntry: ...
+    @overload
+    def __call__(self, method: Literal["queue.list"], **params: Any) -> queue.Queue: ...
+    @overload
     def __call__(self, method: Literal["relay.add"], **params: Any) -> relays.AddedRelay: ...
     @overload
     def __call__(
@@ -719,6 +758,8 @@ class CallMethod(Protocol):
     @overload
     def __call__(self, method: Literal["script.config"], **params: Any) -> scripts.FoundConfig: ...
     @overload
+    def __call__(self, method: Literal["script.errors"], **params: Any) -> scripts.ScriptErrors: ...
+    @overload
     def __call__(
         self, method: Literal["script.expect"], **params: Any
     ) -> scripts.ExpectedScript: ...
@@ -730,8 +771,22 @@ class CallMethod(Protocol):
     def __call__(self, method: Literal["script.find_run"], **params: Any) -> scripts.FoundRun: ...
     @overload
     def __call__(
+        self, method: Literal["script.keep_errors"], **params: Any
+    ) -> scripts.ScriptErrors: ...
+    @overload
+    def __call__(self, method: Literal["script.prepare"], **params: Any) -> scripts.RunStart: ...
+    @overload
+    def __call__(
+        self, method: Literal["script.record_code"], **params: Any
+    ) -> scripts.RecordedCode: ...
+    @overload
+    def __call__(
         self, method: Literal["script.report"], **params: Any
     ) -> scripts.ReportedMetrics: ...
+    @overload
+    def __call__(
+        self, method: Literal["script.send_error"], **params: Any
+    ) -> scripts.ScriptErrors: ...
     @overload
     def __call__(self, method: Literal["steps.add"], **params: Any) -> home.PlannedStudy: ...
     @overload
