@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import SplitResult, quote, urlsplit
 
+from gossipd.broker import call_through, is_confined
 from gossipd.system.folders import FIRST_FOLDER, data_folder
 from gossipd.system.names import fits_socket
 
@@ -40,7 +41,6 @@ NOT_ALLOWED = 4
 TIMED_OUT = 5
 
 LABORATORY = "GOSSIPD_LABORATORY"  # an environment variable; see `laboratory_folder`
-BROKER = "GOSSIPD_BROKER"  # set only for an offered script in its sandbox (`gossipd.broker`)
 MAX_TIMEOUT_S = 1e6  # close to the largest timeout that a socket accepts
 # A large request is sent in pieces of this size, with a check for a refusal after each. A daemon
 # that has refused reads four more pieces before it resets the connection, so the check is in time.
@@ -293,9 +293,7 @@ def result_of(text: str) -> Any:
 
 def post(target: Target, body: str) -> str:
     """The response text to a raw JSON-RPC request text. Raises ControlError."""
-    if BROKER in os.environ:
-        from gossipd.broker import call_through
-
+    if is_confined():
         with connection_errors(target):
             return call_through(body, target.timeout_s)
     headers = {"Content-Type": "application/json"}

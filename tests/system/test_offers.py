@@ -43,6 +43,22 @@ if "GOSSIPD_SUPERVISED" in os.environ:
     with open("worked.json", "w") as file:
         json.dump([name for name, attempt in attempts.items() if works(attempt)], file)
 """
+WITH_TORCH = """\
+import torch
+import gossipd
+
+config = gossipd.config(lr=0.1)
+model = torch.nn.Linear(2, 1)
+optimizer = torch.optim.SGD(model.parameters(), lr=config["lr"])
+loader = torch.utils.data.DataLoader(torch.rand(40, 2), batch_size=2, num_workers=1)
+peer = gossipd.attach(model, optimizer, steps=len(loader))
+for batch in loader:
+    optimizer.zero_grad()
+    model(batch).square().mean().backward()
+    optimizer.step()
+    peer.step()
+torch.save(model.state_dict(), gossipd.run_folder() / "model.pt")
+"""
 
 
 def starts(peer):
@@ -104,6 +120,18 @@ def test_the_script_reaches_only_what_the_approval_says(desk, monkeypatch):
     worked = bob.data_dir / "offered" / "work" / "worked.json"
     wait_until(lambda: worked.exists() and worked.read_text(), LIMIT_S, "the script")
     assert json.loads(worked.read_text()) == ["data", "status"]
+
+
+def test_a_torch_script_with_loader_workers_and_a_saved_model_runs_confined(desk):
+    bob = desk.start("bob", "{offer}")
+    (desk.folder / "alice" / "train.py").write_text(WITH_TORCH)
+    desk.submit()
+    desk.run("--queue", "--offer")
+    desk.approve("bob")
+    assert by_owner(desk.until_finished(1, "alice", "bob"), "rounds") == {"alice": 2, "bob": 2}
+    wait_until(lambda: bob.events("script.ended"), LIMIT_S, "the script's end")
+    assert list((bob.data_dir / "offered" / "work").rglob("model.pt"))
+    assert "a DataLoader gets no workers here" in (bob.data_dir / "script.log").read_text()
 
 
 def test_a_missing_package_is_named_and_an_owner_without_an_offer_says_so(desk, monkeypatch):

@@ -25,11 +25,11 @@ from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.offers.files import BadOffer, offer_of
 from daemon.job.posting.secret_keys import store_keys
-from daemon.job.scripts import parents
+from daemon.job.scripts.experiments import Origin
 from daemon.job.scripts.finding import Action, Answer, Request
 from daemon.job.scripts.missed_runs import why_not_shared
-from daemon.job.scripts.parents import Origin
 from daemon.job.state.run_code import keyed_hash
+from daemon.job.training import parents
 from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.final_checkpoints import is_final, make_final, why_not_final

@@ -42,7 +42,7 @@ from daemon.job.processes.script_child import (
 )
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import AVERAGES, SCRIPT, STARTING
-from gossipd.client import BROKER
+from gossipd.broker import BROKER
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from gossipd.system import channels, shell
 from learner.job import reasons

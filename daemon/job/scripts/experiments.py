@@ -12,7 +12,6 @@ from typing import Any
 import msgspec
 
 from daemon.job.posting.posted_job import PostedJob, digest_of
-from daemon.job.scripts.parents import Origin
 from daemon.job.state.contribution import read_tally
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.run_code import read_run_code
@@ -21,6 +20,25 @@ from learner.job.settings import Experiment, Job
 from learner.schema import table_without
 
 EXPERIMENTS_KEY = "experiments"  # the key in the store
+
+
+class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """From which model the runs of an experiment begin. The first three fields are those of
+    `Experiment`. With `evaluates`, the runs take no step."""
+
+    parent: str = ""
+    parent_best: bool = False
+    parent_sha256: str = ""
+    evaluates: bool = False
+
+    @classmethod
+    def of(cls, job: Job) -> Origin:
+        return cls(
+            parent=job.experiment.parent,
+            parent_best=job.experiment.parent_best,
+            parent_sha256=job.experiment.parent_sha256,
+            evaluates=not job.training.rounds,
+        )
 
 
 class KnownExperiment(msgspec.Struct):

@@ -38,8 +38,7 @@ from daemon.job.posting.board import JobBoard
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.scripts.expected import ExpectedScript
-from daemon.job.scripts.experiments import Experiments
-from daemon.job.scripts.parents import Origin
+from daemon.job.scripts.experiments import Experiments, Origin
 from daemon.job.scripts.waits import ScriptWaits
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.script.runs.config_values import Config, are_equal, config_in_words, run_in_words

@@ -25,11 +25,10 @@ from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.processes.reach import reach_of
 from daemon.job.processes.script_process import ScriptProcess
 from daemon.job.round.counter import RoundCounter
-from daemon.job.scripts import parents
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.status_keeper import Scope
-from daemon.job.training import features
+from daemon.job.training import features, parents
 from daemon.job.training.checkpoint_folders import (
     GAVE_WAY,
     SavedRun,

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from gossipd import broker
+from gossipd.broker import LEARNER, connection_for, is_confined
 from gossipd.client import UNREACHABLE, ControlError, Target, call
 from gossipd.script.model.tensors import Weights, dimension
 from gossipd.script.processes.preemption import refuse_if_preempted
@@ -92,8 +92,8 @@ def try_to_connect(target: Target, weights: Weights, hello: Hello) -> Attachment
 
 def _learner_connection(target: Target) -> socket.socket:
     """Raises OSError if no learner listens."""
-    if broker.is_confined():
-        return broker.connection_for(broker.LEARNER)
+    if is_confined():
+        return connection_for(LEARNER)
     return local_connections.connect(_script_socket(target))
 
 

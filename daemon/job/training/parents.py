@@ -16,8 +16,6 @@ import logging
 from dataclasses import replace
 from pathlib import Path
 
-import msgspec
-
 from daemon.job.state.run_table import RunTable
 from daemon.job.training.checkpoint_folders import SavedRun, saved_runs, why_exposed
 from gossipd.script.personal import files as personal_files
@@ -43,25 +41,6 @@ EXPOSED = (
 
 class NoParent(Exception):
     """A run cannot be a parent. The message says why, and calls the run "it"."""
-
-
-class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """From which model the runs of an experiment begin. The first three fields are those of
-    `Experiment`. With `evaluates`, the runs take no step."""
-
-    parent: str = ""
-    parent_best: bool = False
-    parent_sha256: str = ""
-    evaluates: bool = False
-
-    @classmethod
-    def of(cls, job: Job) -> Origin:
-        return cls(
-            parent=job.experiment.parent,
-            parent_best=job.experiment.parent_best,
-            parent_sha256=job.experiment.parent_sha256,
-            evaluates=not job.training.rounds,
-        )
 
 
 def model_hash(table: RunTable, data_dir: Path, parent: str, *, best: bool) -> str:
