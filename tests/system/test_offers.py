@@ -9,7 +9,9 @@ from learner.sandbox.confinement import not_prevented
 from tests.system.desk import LIMIT_S, approving_flags, by_owner
 from tests.system.waiting import wait_until
 
-pytestmark = pytest.mark.skipif(bool(not_prevented()), reason="this system cannot confine scripts")
+pytestmark = pytest.mark.skipif(
+    bool(not_prevented()), reason="this system cannot confine processes"
+)
 
 ALONE = {"evaluate_every": 1, "min_peers": 1, "start_wait_s": 0}  # the leader waits for nobody
 # At a partner, these lines write down which attempts have worked.
@@ -65,6 +67,7 @@ def starts(peer):
     return len(peer.events("script.started"))
 
 
+@pytest.mark.gate
 def test_each_text_runs_only_after_its_owner_has_approved_it(desk):
     bob = desk.start("bob", "{offer}", "--approve")
     desk.submit(training=ALONE)
@@ -101,12 +104,13 @@ def test_each_text_runs_only_after_its_owner_has_approved_it(desk):
     desk.run("--offer")
     desk.until_status("bob", "offers a script")
     changes = desk.ctl("bob", "job", "approve", code=USAGE)
-    assert "-     peer.step(loss=1.0)\n+     peer.step(loss=2.0)" in changes
+    assert "-     peer.step(loss=1.0)\n  +     peer.step(loss=2.0)" in changes
     assert "def target_in" not in changes
     assert "def target_in" in desk.ctl("bob", "job", "code")
     assert starts(bob) == count
 
 
+@pytest.mark.gate
 def test_the_script_reaches_only_what_the_approval_says(desk, monkeypatch):
     monkeypatch.setenv("OWNERS_SECRET", "1")
     bob = desk.start("bob", "{offer}")

@@ -8,7 +8,9 @@ from gossipd.client import USAGE
 from learner.sandbox.confinement import not_prevented
 from tests.system.desk import by_owner
 
-pytestmark = pytest.mark.skipif(bool(not_prevented()), reason="this system cannot confine scripts")
+pytestmark = pytest.mark.skipif(
+    bool(not_prevented()), reason="this system cannot confine processes"
+)
 
 ALL = ("alice", "bob", "carol")
 

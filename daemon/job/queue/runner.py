@@ -109,11 +109,17 @@ class QueueRunner:
         try:
             with self._scope:
                 failure = await self._run_script(entry) or await self._why_unfinished(entry)
-                is_halted = self._why_halted() or (failure and self._was_halted)
-                if not self.is_closing and not is_halted:
+                is_excused = bool(failure) and await self._was_hindered()
+                if not (is_excused or self.is_closing or self._why_halted()):
                     self._end(entry, "failed" if failure else "finished", failure)
         finally:
             self.running = None
+
+    async def _was_hindered(self) -> bool:
+        """Whether a script has failed through no fault of its own. After the daemon was killed, the
+        entry's earlier process may have attached again, and taken its place."""
+        await trio.sleep(POLL_S)  # until the learner has noticed the script's end
+        return self._was_halted or await self._has_script()
 
     async def _run_script(self, entry: Entry) -> str:
         """Run an entry's script. Returns why it has failed, or ''."""
