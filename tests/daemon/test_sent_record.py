@@ -65,6 +65,6 @@ def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     passed_on = {"NoticeOffer", "NoticeRequest", "NoticePage"}  # only other members' notices
     assert names == recorded | others | passed_on | of_sums | {"Fetched", "Receipt", "InJob"}
     revealing = {name for name, topic in TOPICS.items() if topic.reveals_metrics}
-    of_scripts = {"optimizer", "scores", "untrained", "ballot"}
+    of_scripts = {"optimizer", "scores", "untrained", "ballot", "code", "error"}
     assert revealing == {"figures", "results", "end", "records", "statement"} | of_scripts
     assert revealing <= KINDS.keys()

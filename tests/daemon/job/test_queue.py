@@ -57,7 +57,7 @@ def test_only_the_last_ended_entries_stay_with_their_folders(tmp_path, monkeypat
     [(reasons.FAILED, 2, "failed"), (reasons.FAILED, 1, None), (reasons.APPROVAL, 2, None)],
 )
 async def test_a_run_gives_way_to_the_next_only_if_it_fails_at_others(
-    tmp_path, autojump_clock, code, count, ending
+    tmp_path, clock, code, count, ending
 ):
     store = Store()
     local = SimpleNamespace(

@@ -219,9 +219,10 @@ COMPARED_ONLY = {
     "model.site_intercepts", "statistics.outcome", "statistics.curves_by", "statistics.terms",
     "statistics.references", "statistics.compare", "statistics.exposure", "statistics.entry",
 }  # fmt: skip
-READ_BY_OWNERS = {"model.code"}  # who approve its text
+READ_BY_OWNERS = {"model.code", "experiment.script"}  # who approve its text
 TO_SCRIPTS = {"experiment.config", "experiment.run"}  # if the owner's script declares them
-PINNED = {"model.base", "model.pinned"}  # `Base.read` allows no path, address or code
+# `Base.read` and `check_experiment` allow no path, address or code.
+PINNED = {"model.base", "model.pinned", "experiment.parent", "experiment.parent_sha256"}
 
 
 def test_the_use_of_every_free_text_field_is_known():
