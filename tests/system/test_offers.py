@@ -151,4 +151,4 @@ def test_a_missing_package_is_named_and_an_owner_without_an_offer_says_so(desk, 
     monkeypatch.setenv("PYTHONPATH", str(packages), prepend=":")
     desk.run("--offer")
     assert "It imports numpy, only_at_alice. gossipd installs nothing" in desk.approve("bob")
-    desk.until_status("bob", "needs the package only_at_alice")
+    desk.until_status("bob", "install the package only_at_alice")

@@ -225,8 +225,8 @@ class ScriptProcess:
         if code == 0:
             self._problem = Message("the training script has ended", again)
         elif missing := MISSING_MODULE.match(line):
-            lacking = f"the training script needs the package {missing[1]}, which its Python lacks"
-            self._problem = Message(lacking, "install it there", again)
+            install = f"install the package {missing[1]} for its Python"
+            self._problem = Message(finding, install, f"see {self._log}", again)
             self._problem_code = reasons.NO_PACKAGE
         elif self._takes_offers and self._board.limits.confines_offers:
             self._problem = Message(finding, f"see {self._log}", IN_SANDBOX, again)
