@@ -10,7 +10,8 @@ from benchmarks.quality.__main__ import main
 from benchmarks.quality.report import print_report
 from benchmarks.quality.runs import EQUAL_TIME, EXCHANGES, Run, record
 from benchmarks.quality.tasks import TASKS, Script, constant, steps_of
-from benchmarks.quality.worker import simulate
+from benchmarks.quality.worker import job_of, simulate
+from learner.job.sections.plan import PlanSettings
 
 
 def results_of(task, exchange="whole", **scores):
@@ -138,3 +139,12 @@ def test_the_default_does_not_harm_a_fragile_script(task):
         for method in ("fedavg", "default")
     )
     assert corrected < 1.25 * plain
+
+
+def test_only_the_streamed_plan_has_fragments():
+    waiting, streamed = (
+        job_of(Run("cnn", "constant", EQUAL_TIME, method, 1, 420))
+        for method in ("waiting", "streamed")
+    )
+    assert (waiting.plan, waiting.training.local_steps) == (PlanSettings(bits=3), 32)
+    assert (streamed.plan, streamed.training.local_steps) == (PlanSettings(bits=3, fragments=8), 16)
