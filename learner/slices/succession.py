@@ -269,7 +269,10 @@ def _head(
 ) -> Head:
     """Build a head without its digests and its training. `reducers` has that of each part."""
     is_last = round + turn.span >= terms.job.training.rounds if stream is None else stream.is_last
-    if is_last:
+    if is_last and stream is not None and not terms.job.plan.is_fixed:
+        # All wait for these exchanges, so the bits that have only used idle time do not count.
+        bits = {member: last_bits(min(bits[member], ENOUGH_BITS)) for member in bits}
+    elif is_last:
         bits = {member: last_bits(bits[member]) for member in bits}
     # The slowest line has to carry the results too, but too few bits there would harm all owners.
     planned = list(bits.values()) or [0.0]

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 RING = {"gossip": {"topology": "ring"}}
 BITS = {"plan": {"bits": 3.0}}
+STREAMED = {"plan": {"bits": 3.0, "rounds": 2, "fragments": 4}}
 # Its merge would round at random, with other numbers in the laboratory.
 TOP_K = {"algorithm": "dpsgd", "gossip": {"wire": "topk"}, "training": {"merge": "never"}}
 CASES = {
@@ -24,6 +25,10 @@ CASES = {
     "spans": ({"plan": {"rounds": 3}}, ""),
     "overlap": ({"plan": {"overlap": 3}}, ""),
     "bits, spans and overlap": ({"plan": {"bits": 3.0, "rounds": 2, "overlap": 13}}, ""),
+    "streamed": (STREAMED, ""),
+    "streamed dpsgd": (STREAMED | {"algorithm": "dpsgd"}, ""),
+    "streamed, with scaled steps": (STREAMED, "sgd"),
+    "streamed, with an early end": (STREAMED, "ends"),
     "a ring with bits": (RING | BITS, ""),
     "delay": ({"training": {"delay": 3}}, ""),
     "top-k": (TOP_K, ""),
@@ -37,7 +42,7 @@ CASES = {
     "scaled steps with an overlap": ({"plan": {"overlap": 3}}, "sgd"),
     "two kinds of optimizer": ({}, "other optimizer"),
 }
-IN_THE_GATE = ("default", "bits, spans and overlap", "an early end on a ring with bits")
+IN_THE_GATE = ("default", "streamed", "bits, spans and overlap", "an early end on a ring with bits")
 
 
 class ScriptThread(unreliable_peers.Script):

@@ -64,6 +64,7 @@ class Owner(unreliable_peers.Owner):
     """Its steps take STEP_S of virtual time, also those that overlap with an exchange."""
 
     on_prepared = staticmethod(lambda peer: None)
+    script_class = Script
 
     def _prepare(self, peer):
         super()._prepare(peer)
@@ -81,8 +82,8 @@ class Owner(unreliable_peers.Owner):
                 self._command = command
             reply, data = await inner_call(command, answer, payload, between)
             if isinstance(reply, LocalDone):
-                self._overlap = command.turn.overlap
-                self._overlap_ends_at = trio.current_time() + command.turn.overlap * STEP_S
+                self._overlap = (command.leg or command.turn).overlap
+                self._overlap_ends_at = trio.current_time() + self._overlap * STEP_S
                 reply = dataclasses.replace(reply, step_s=STEP_S, steps_s=reply.steps * STEP_S)
             elif isinstance(reply, (Encoded, Mixed)):
                 reply = dataclasses.replace(reply, seconds=0.0)
@@ -92,7 +93,7 @@ class Owner(unreliable_peers.Owner):
 
     async def _start_script(self, between):
         if self.script is None or self.script.is_killed:
-            self.script = Script(self)
+            self.script = self.script_class(self)
 
     async def _work(self, round, work_s, between):
         if self.has_ended:
@@ -100,7 +101,8 @@ class Owner(unreliable_peers.Owner):
         if min(self.hangs, default=math.inf) <= round:
             await self._hang(self.hangs.pop(min(self.hangs)), round, between)
         await trio.sleep_until(self._overlap_ends_at)
-        steps = self._command.turn.span * STEPS - self._overlap
+        leg = self._command.leg
+        steps = (leg.steps if leg else self._command.turn.span * STEPS) - self._overlap
         await trio.sleep(max(0, steps) * STEP_S)
         await between(Working(round, steps, steps))
 

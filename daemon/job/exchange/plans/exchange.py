@@ -10,8 +10,9 @@ in the average.
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 
 import trio
@@ -36,7 +37,7 @@ from daemon.job.exchange.plans.planner import (
 )
 from daemon.job.exchange.sliced.exchange import SlicedExchange
 from daemon.job.exchange.sliced.transfers import is_sliced
-from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.state import waiting
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import Conditions, InHistory, Note
@@ -45,7 +46,7 @@ from gossipd.messages import Message
 from learner.job.forms import ChangesOfCopy
 from learner.job.group_plan import Decision
 from learner.job.member_state import disbelieved
-from learner.job.planning import MIN_MESSAGE_BYTES
+from learner.job.planning import MIN_MESSAGE_BYTES, NEGLIGIBLE_S
 from learner.job.plans import Turn, has_joint_model, workload_of
 from learner.job.streaming import Leg
 from learner.protocol.channel import Buffer
@@ -61,6 +62,8 @@ from learner.protocol.messages import (
 from learner.slices.succession import Terms
 from overlay.transfer.data_link import Blob
 from overlay.wire.messages import Want
+
+TURN_BEGUN_S = 0.1  # by then, the learner has usually got the command for a turn
 
 
 @dataclass(slots=True)
@@ -263,6 +266,8 @@ class PlannedExchange(Exchange):
             return
         self._sliced.follow(planner.turn)
         await self._measure_lines()
+        if planner.kernels is Kernels.UNTRIED and self._expects_compression:
+            self._setup.nursery.start_soon(self._load_kernels_during_steps)
         if planner.reference is not None:
             self._conditions.publish(planner.reference)
 
@@ -399,6 +404,21 @@ class PlannedExchange(Exchange):
             sees_history=self._sliced.sees_history,
             is_announced=any(local.view.announced(peer, planner.exchange_round) for peer in states),
         )
+
+    @property
+    def _expects_compression(self) -> bool:
+        """Whether this peer's own measurements suggest that a script's plan will compress."""
+        whole_s = self._setup.configured.message_bytes / min(self._rates.known(), default=math.inf)
+        is_slow = whole_s > NEGLIGIBLE_S and not self._job.plan.is_fixed
+        return self._job.trains_script and (is_slow or self._job.plan.bits > 0)
+
+    async def _load_kernels_during_steps(self) -> None:
+        """That takes seconds, in which the learner would only wait for the script. It answers in a
+        break of the turn, once it has begun that."""
+        await trio.sleep(TURN_BEGUN_S)
+        if self._planner.kernels is Kernels.UNTRIED:
+            with suppress(LearnerDied):  # the turn reports that
+                await self._load_kernels()
 
     async def _load_kernels(self) -> None:
         """If the learner cannot compress, the script and the next conditions say so."""
