@@ -12,7 +12,7 @@ import gossipd
 from tests.daemon import unreliable_peers
 
 CLASSES = 8
-BOUND = 0.25  # to which the script clamps its first layer
+BOUND = 0.125  # to which the script clamps its first layer
 
 
 class Model(nn.Module):
@@ -57,7 +57,7 @@ class Seen:
 
 
 class Script(unreliable_peers.Script):
-    """Each owner has two of the classes. `owner.after_step` may edit the weights, and
+    """Each owner has two of the classes. `owner.after_step` and `after_loop` may edit the weights.
     `owner.spoilt` has the steps with an extreme batch."""
 
     def run(self):
@@ -74,8 +74,8 @@ class Script(unreliable_peers.Script):
         own = torch.nonzero(self.y % 4 == owner.number % 4)[:, 0]
 
         def evaluate():
-            assert self.peer.is_joint or not owner.evaluates_only_joint
-            seen.evaluated[self.peer.steps_done] = model.shared()
+            if self.peer.is_joint:  # the first one of each step; comparisons may follow
+                seen.evaluated.setdefault(self.peer.steps_done, model.shared())
             return {"accuracy": self.accuracy()}
 
         while not (self.folder / "control.script").exists() and not self.is_killed:
@@ -101,7 +101,7 @@ class Script(unreliable_peers.Script):
                 seen.told[peer.steps_done] = model.shared()
             if peer.is_joint:
                 seen.joint[peer.steps_done] = model.shared()
-        self.last_own = model.shared()
+        owner.after_loop(model)
         if not self.is_killed:
             peer.wait()
         peer.close()

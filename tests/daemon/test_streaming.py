@@ -46,7 +46,7 @@ class Network(test_plans.Network):
         owner.script_class = streaming_script.Script
         owner.spoilt = {}
         owner.after_step = lambda model, optimizer, step: None
-        owner.evaluates_only_joint = False
+        owner.after_loop = lambda model: None
         return owner
 
     def final_scripts(self):
@@ -107,8 +107,6 @@ async def test_a_fixed_plan_gives_the_same_bits_on_any_line(peers, tmp_path):
 async def test_a_script_is_told_of_the_joint_model_only_while_it_has_that(peers, algorithm):
     training = {"evaluate_every": 1}
     network = Network(lines_of("abc"), rounds=9, plan=FIXED, training=training, algorithm=algorithm)
-    for owner in network.owners:
-        owner.evaluates_only_joint = True
     async with peers() as start:
         await network.train(start)
         first, *others = (script.seen for script in network.final_scripts())
@@ -144,7 +142,7 @@ async def test_zeros_clamps_and_weights_that_are_frozen_tied_or_personal_stay(pe
             model = script.model
             assert not model.first.weight[pruned].any()
             assert model.first.weight[~pruned].all()
-            for joint in script.seen.joint.values():
+            for joint in list(script.seen.joint.values())[1:]:  # the first has initial weights
                 assert joint[: pruned.numel()].abs().max() <= BOUND
             assert model.first.weight.abs().max() == BOUND
             assert model.still.weight.equal(script.first_weights)
@@ -180,20 +178,20 @@ async def test_the_guard_undoes_a_bad_batch_before_a_fragment_leaves(peers, fact
 async def test_scripts_that_end_early_leave_all_their_fragments(peers, steps):
     """Their last edit arrives as it is, like best weights that they have loaded."""
 
-    def load_best(model, optimizer, step):
-        if step == steps:
-            for weight in model.parameters():
-                weight.data.fill_(0.125)
+    def load_best(model):
+        for weight in model.parameters():
+            weight.data.fill_(0.125)
 
     network = Network(lines_of("abc"), rounds=40, plan=FIXED, algorithm="dpsgd")
     for owner in network.owners:
         owner.steps_left = steps
-        owner.after_step = load_best
+        owner.after_loop = load_best
     async with peers() as start:
         await network.train(start)
         scripts = network.final_scripts()
         assert network.owners[0].rows[-1]["round"] <= 9
-        assert float((scripts[0].model.shared() - 0.125).abs().max()) < 0.02
+        assert (scripts[0].model.shared() == 0.125).all()
+        assert {row["mixed"] for row in network.owners[0].rows if row.get("steps_s")} == {2}
 
 
 async def test_the_plan_follows_a_line_that_changes(peers):

@@ -118,6 +118,7 @@ class Turns:
         self._dropped_steps = 0  # this turn's steps that were lost when the model was replaced
         self._loaded_models = 0  # how often it has got a whole model
         self._may_borrow_model = False  # whether the script can be told of a loan in this call
+        self._is_ending = False  # true once the script has said that it trains no further
         self._last_steps_done = 0  # the highest value of `steps_done` so far
         self._polled_at = time.monotonic()
 
@@ -142,6 +143,7 @@ class Turns:
         """Answer the learner, and offer the weights at the end of a turn. `tells_of_changes` is
         true if the script learns from this call whether it has got the joint model."""
         self._may_borrow_model = tells_of_changes
+        self._is_ending = False
         self.local.after_step()
         self._end_loan_after_step()
         if self._state.must_wait(self.steps.taken):
@@ -186,6 +188,7 @@ class Turns:
         if not self._is_attached:
             return False
         self._may_borrow_model = False
+        self._is_ending = True
         self._end_loan_after_step()
         self._handover.loans.drop()  # a script that ends on the joint model keeps it
         # The steps of an overlap belong to the next turn, so the script waits for that turn to
@@ -380,7 +383,8 @@ class Turns:
                 self._connection.send("loaded")
             case Apply(changed, is_streamed=True) if changed is not None:
                 self._is_streamed = True
-                self._handover.apply_fragments(changed)
+                if not self._is_ending:  # it may have loaded its best weights, which must stay
+                    self._handover.apply_fragments(changed)
             case Apply(changed, keeps_steps):
                 self._is_streamed = False
                 self._loaded_models += 1

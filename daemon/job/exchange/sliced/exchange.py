@@ -302,7 +302,8 @@ class SlicedExchange(Exchange):
             has_judged_changes.set()
 
         def is_over() -> bool:
-            if driver.work is None and trained.is_run_over():
+            # A streamed turn is completed, or its steps would count as taken alone.
+            if driver.work is None and trained.is_run_over() and not self.is_within_turn:
                 self._leave()
             return self._is_turn_over()
 
