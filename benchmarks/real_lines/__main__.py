@@ -7,16 +7,16 @@ DIR has MNIST/raw and banking-questions. Needs root, `ip` and `tc`. Each owner h
 namespace, a real daemon and a script. The job says only `min_peers`. The tasks are the non-IID ones
 of `benchmarks.quality`, with models of about 100,000 weights. Sleep stands in for the GPU: it
 pads each step to 100 ms. One float32 model takes 32 steps to upload and 8 to download, so a line
-has 1 Mbit/s up. With four owners, control messages take about 6 kbit/s without their headers. That
-is 0.6 % of a line, and 3 % of a slow one. The table has this figure for each run.
+has 1 Mbit/s up. With four owners, control messages take about 30 kbit/s without their headers. That
+is 3 % of a line. The table has this figure for each run.
 
     case                                             bounds
     two         two owners, with half of the records
     four        four owners                          2 points, or 3 % of the loss, behind loopback;
-                                                     65 % in steps; 7 bits a weight and exchange
+                                                     92 % in steps; 7 bits a weight and exchange
     eight       eight owners                         3 points, or 4 %, behind loopback;
-                                                     55 % in steps; 7 bits a weight and exchange
-    sixteen     sixteen owners                       60 % in steps; 7 bits a weight and exchange
+                                                     85 % in steps; 7 bits a weight and exchange
+    sixteen     sixteen owners                       85 % in steps; 7 bits a weight and exchange
     thirty-two  in the laboratory, computed times    5 points behind `four`, when that has ended
     secure      four, with secure aggregation        35 % in steps
     drops       four; one link drops nine times      2 points behind `four`, when that has ended;
@@ -33,13 +33,14 @@ the worst owner.
 
 The case `four` also runs in two other ways:
 
-    0.7.0    from the git history. gossipd may need a tenth more time than it, to come within one
-             point, or 1 % of the loss, of its final score
+    0.8.0    from the git history. gossipd may need a tenth more than its steps' time, and may end
+             at most 0.5 points, or 0.5 % of the loss, behind that release
     flower   FedAvg, once for each round length, without TLS. The server's line is unlimited, and
              the time ends when the server has the final model
 
 Flower's best round length is the quickest of those within 0.5 points, or 0.5 % of the loss, of its
-best final score. Each owner of gossipd must reach that run's score in half of that run's time.
+best final score. Each owner of gossipd must reach that run's score in half of that run's time,
+and with `cnn` in 0.15 of it.
 
 Each finished run is appended to the results FILE, and is not run again. Several commands can run at
 the same time, also with one FILE. Exit code 1 if a bound is missed, if a run on loopback had a

@@ -1,7 +1,7 @@
 """What the processes of a run do: an owner's script with gossipd, or Flower's client or server.
 
 `trial` starts each as `python -c START SETUP`, where SETUP is the JSON of a `Setup`. The script
-also runs with 0.7.0's gossipd.
+also runs with 0.8.0's gossipd.
 """
 
 from __future__ import annotations

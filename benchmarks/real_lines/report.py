@@ -19,11 +19,11 @@ from benchmarks.real_lines.runs import (
 from benchmarks.real_lines.tasks import TASKS, model_bytes
 
 MAX_TIME_RATIO = 1 / 2
-MAX_RELEASE_RATIO = 1.1
-NEAR_SCORE = 1.0  # in points or per cent. Curves are flat at their end, so times to it are noise
+MAX_CNN_TIME_RATIO = 0.15
+MAX_STEPS_RATIO = 1.1  # of a run's time to that of its steps
 # Longer steps would make the lines quicker in comparison, and the share in steps too good.
 MAX_STEP_FACTOR = 1.1
-# Final scores of Flower that are so close, in points or in per cent of the loss, count as equal.
+# Final scores that are so close, in points or in per cent of the loss, count as equal.
 EQUAL_SCORES = 0.5
 COLUMNS = (
     "run",
@@ -63,13 +63,10 @@ def behind(task: str, score: float | None, reference: float | None) -> float:
     return reference - score
 
 
-def time_to_reach(
-    task: str, figures: Figures, target: float | None, *, within: float = 0.0
-) -> float:
-    """The seconds until each owner has had a model that is at most `within` behind the `target`
-    score; infinite if never."""
+def time_to_reach(task: str, figures: Figures, target: float | None) -> float:
+    """The seconds until each owner has had a model with the `target` score; infinite if never."""
     return max(
-        min((at for at, score in curve if behind(task, score, target) <= within), default=math.inf)
+        min((at for at, score in curve if behind(task, score, target) <= 0), default=math.inf)
         for curve in figures.curves
     )
 
@@ -167,16 +164,19 @@ def _comparisons(run: Run, results: Results) -> list[Check]:
         text = f"{-gaps[best]:.2f} {unit} ahead of FedAvg with {best.round_steps} steps a round"
         checks.append(Check(run, text, gaps[best] < 0))
     for release in runs_beside(run, results, way=RELEASE).values():
-        own_s = time_to_reach(run.task, figures, release.score, within=NEAR_SCORE)
-        release_s = time_to_reach(run.task, release, release.score, within=NEAR_SCORE)
-        text = f"is near the final score of {RELEASE} after {own_s:.0f} s, and that after"
-        text += f" {release_s:.0f} s; at most {MAX_RELEASE_RATIO:g} times as late"
-        checks.append(Check(run, text, own_s <= MAX_RELEASE_RATIO * release_s))
+        gap = behind(run.task, figures.score, release.score)
+        max_s = MAX_STEPS_RATIO * run.steps * run.step_ms / 1000
+        text = f"ends {gap:.2f} {unit} behind {RELEASE}, at most {EQUAL_SCORES:g}"
+        checks.append(Check(run, text, gap <= EQUAL_SCORES))
+        text = (
+            f"takes {figures.total_s:.0f} s, at most {max_s:g}; {RELEASE} {release.total_s:.0f} s"
+        )
+        checks.append(Check(run, text, figures.total_s <= max_s))
     if flower := runs_beside(run, results, way=FLOWER):
         best = best_of(flower)
         ratio, text = _race(figures, best, flower[best])
-        text += f", at most {MAX_TIME_RATIO:.2f}"
-        checks.append(Check(run, text, ratio <= MAX_TIME_RATIO))
+        max_ratio = MAX_CNN_TIME_RATIO if run.task == "cnn" else MAX_TIME_RATIO
+        checks.append(Check(run, f"{text}, at most {max_ratio:.2f}", ratio <= max_ratio))
     return checks
 
 
@@ -189,7 +189,7 @@ def print_report(results: Results) -> bool:
         for run in runs:
             print(f"| {' | '.join(_row(run, results))} |")
         print("\nMegabytes are those of the owner that uploads most.")
-        print("Plans, as exchanges × mean bits a weight/rounds/steps of overlap:")
+        print("Plans, as exchanges × mean bits a weight/rounds/fragments:")
         for run in runs:
             for owner, counts in enumerate(results[run].plans):
                 if counts:

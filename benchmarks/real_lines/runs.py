@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 GOSSIPD = "gossipd"
-RELEASE = "0.7.0"
+RELEASE = "0.8.0"
 FLOWER = "flower"
 FEDAVG = "fedavg"
 WAYS = (GOSSIPD, RELEASE, FLOWER, FEDAVG)
@@ -37,9 +37,9 @@ class Case:
 
 CASES = {
     "two": Case((1, 1)),
-    "four": Case((1, 1, 1, 1), 2.0, 3.0, min_share=0.65, max_bits=7.0),
-    "eight": Case((1,) * 8, 3.0, 4.0, min_share=0.55, max_bits=7.0),
-    "sixteen": Case((1,) * 16, min_share=0.6, max_bits=7.0),
+    "four": Case((1, 1, 1, 1), 2.0, 3.0, min_share=0.92, max_bits=7.0),
+    "eight": Case((1,) * 8, 3.0, 4.0, min_share=0.85, max_bits=7.0),
+    "sixteen": Case((1,) * 16, min_share=0.85, max_bits=7.0),
     "thirty-two": Case((1,) * 32, is_simulated=True, max_behind_four=5.0),
     "secure": Case((1, 1, 1, 1), is_secure=True, min_share=0.35),
     "drops": Case((1, 1, 1, 1), drops=9, min_taking_part=0.9, max_behind_four=2.0),

@@ -20,6 +20,7 @@ from benchmarks.real_lines.tasks import TASKS, load_weights, model_bytes, record
 from learner import lab
 from learner.job.planning import Owner, Plan, Workload, plan_exchange
 from learner.job.reading import job_from_table
+from learner.job.streaming import streamed_s
 from learner.lab.run import torch_threads
 
 OWNER = Path(__file__).with_name("simulated_owner.py")
@@ -29,7 +30,8 @@ def plan_of(run: Run) -> Plan:
     """Return the plan that daemons with equal slices would choose on these lines."""
     weights = model_bytes(run.task) // 4
     # `scaffold`'s whole message has a tracker of one byte beside each weight.
-    workload = Workload(weights, 5 * weights, ROUND_STEPS, run.steps // ROUND_STEPS, can_span=True)
+    rounds = run.steps // ROUND_STEPS
+    workload = Workload(weights, 5 * weights, ROUND_STEPS, rounds, can_span=True, latency_s=0.0)
     rate = _line_bytes_s(run) / (run.owners - 1)
     owner = Owner(ROUND_STEPS * run.step_ms / 1000, 0.0, rate, saving=run.owners / 2)
     return plan_exchange(workload, [owner] * run.owners)
@@ -45,7 +47,7 @@ def simulate_gossipd(run: Run, data: Path, folder: Path) -> Figures:
         "seed": run.seed,
         "partition": {"parts": run.owners},
         "training": {"rounds": rounds, "local_steps": ROUND_STEPS, "evaluate_every": plan.rounds},
-        "plan": {"bits": plan.bits[0], "rounds": plan.rounds},
+        "plan": {"bits": plan.bits[0], "rounds": plan.rounds, "fragments": plan.fragments},
     }
     records = folder / "records.pt"  # each owner would need a second to prepare them
     torch.save(records_of(run, data), records)
@@ -53,7 +55,8 @@ def simulate_gossipd(run: Run, data: Path, folder: Path) -> Figures:
     outcome = lab.run_script(script, job_from_table(table, source="the benchmark"))
 
     steps_s = run.steps * run.step_ms / 1000
-    total_s = steps_s + outcome.bytes_sent / _line_bytes_s(run)
+    exchanges_s = outcome.bytes_sent / _line_bytes_s(run)
+    total_s = streamed_s(steps_s, exchanges_s, turns=exchanges)
     curve = [(total_s * row.round / rounds, row.metrics.get("score")) for row in outcome.rounds]
     return Figures(
         total_s,
@@ -64,7 +67,7 @@ def simulate_gossipd(run: Run, data: Path, folder: Path) -> Figures:
         curves=[curve],
         line_mb=[],
         messages_mb=[outcome.bytes_sent / 1e6],
-        plans=[{f"{plan.bits[0]:.2f}/{plan.rounds}/0": exchanges}],
+        plans=[{f"{plan.bits[0]:.2f}/{plan.rounds}/{plan.fragments}": exchanges}],
         exchange_bits=32 * outcome.bytes_sent / exchanges / model_bytes(run.task),
     )
 

@@ -44,7 +44,7 @@ from cli.local.daemons import (
 )
 from learner.lab.run import torch_threads
 
-RELEASE_COMMIT = "b7cd5bc0"
+RELEASE_COMMIT = "4993cb2be"
 PORT = 7400  # each host has its own namespace, so it is always free
 START_S = 600.0  # for many processes that import PyTorch at the same time
 POLL_S = 0.5
@@ -192,12 +192,12 @@ def _count_plans(history: list[dict[str, Any]]) -> dict[str, int]:
     for row in history:
         plan = row.get("plan")
         if plan and row.get("merged") is None:  # the merge's row repeats the last plan
-            key = (not plan["bits"], plan["rounds"], plan["overlap"])
+            key = (not plan["bits"], plan["rounds"], plan.get("fragments", 1))
             groups.setdefault(key, []).append(plan["bits"])
     counts = {}
-    for (is_whole, rounds, overlap), bits in groups.items():
+    for (is_whole, rounds, fragments), bits in groups.items():
         size = "whole" if is_whole else f"{mean(bits):.2f}"
-        counts[f"{size}/{rounds}/{overlap}"] = len(bits)
+        counts[f"{size}/{rounds}/{fragments}"] = len(bits)
     return counts
 
 

@@ -11,8 +11,9 @@ daemons  two owners, or --owners, with real daemons, the automatic plan and step
          first exchanges of a run of 10,000 steps. Sleep stands in for the GPU. Needs root, `ip`
          and `tc`
 
-The first two parts have the middle size. The daemons' bounds on waiting, CPU time and memory are
-for two owners with 25 million weights. Exit code 1 if a bound is missed.
+The first two parts have the middle size. The daemons' bounds are for two owners: those on CPU time
+for 25 million weights, and that on the time in steps for the largest size. It needs a core for each
+owner's exchange. Exit code 1 if a bound is missed.
 """
 
 from __future__ import annotations
@@ -79,33 +80,39 @@ def report_daemons(sizes: list[int], *, owners: int, mbit: float, exchanges: int
     """Print an exchange of each size."""
     verdicts = []
     cpu_per_weight = []
+    memory_mb = []
     for weights in sizes:
         exchange = daemons.measure(weights, owners=owners, mbit=mbit, exchanges=exchanges)
         cpu_s = sum(exchange.cpu_s.values())
         cpu_per_weight.append(cpu_s / weights)
+        memory_mb.append(exchange.memory_mb)
         share = exchange.steps_s / (exchange.steps_s + exchange.wait_s)
         by_process = ", ".join(f"{name} {seconds:.2f}" for name, seconds in exchange.cpu_s.items())
         print(
-            f"{weights / 1e6:g} million: {share:.0%} in steps; a turn {exchange.steps_s:.1f} s, an"
-            f" exchange {exchange.wait_s:.2f} s with {exchange.bits:.1f} bits; {cpu_s:.2f} CPU s"
+            f"{weights / 1e6:g} million: {share:.0%} in steps; a turn {exchange.steps_s:.1f} s, its"
+            f" wait {exchange.wait_s:.2f} s, with {exchange.bits:.1f} bits in"
+            f" {exchange.fragments:.2g} fragments; {cpu_s:.2f} CPU s"
             f" ({by_process}), in the median {exchange.median_cpu_s:.2f};"
             f" {exchange.memory_mb:.0f} MB; {exchange.checkpoints} checkpoints",
             flush=True,
         )
         if weights == BOUNDED_WEIGHTS and owners == 2:
-            upload_s = weights * exchange.bits / (mbit * 1e6)
-            waiting = exchange.wait_s / (upload_s + cpu_s)
             draw_s = arithmetic.draw_s(weights)
             verdicts += [
-                check("its wait, beside its upload and its CPU time", waiting, 1.0),
                 check("the median exchange, in draws", exchange.median_cpu_s / draw_s, 5.0),
                 check("the mean exchange, in draws", cpu_s / draw_s, 7.0),
-                check("extra memory, in weights", exchange.memory_mb * 1e6 / 4 / weights, 13),
             ]
+        if weights == sizes[-1] and owners == 2:
+            verdicts.append(check("the share of the time outside of steps", 1 - share, 0.1))
     if len(sizes) == 1:
         return verdicts
     growth = cpu_per_weight[-1] / cpu_per_weight[0]
-    return [*verdicts, check("CPU for each weight, largest beside smallest", growth, 1.3)]
+    further_bytes = 1e6 * (memory_mb[-1] - memory_mb[0]) / (sizes[-1] - sizes[0])
+    return [
+        *verdicts,
+        check("CPU for each weight, largest beside smallest", growth, 1.3),
+        check("bytes of memory for each further weight", further_bytes, 26),
+    ]
 
 
 def main(argv: list[str] | None = None) -> int:

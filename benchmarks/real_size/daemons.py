@@ -10,8 +10,10 @@ import time
 from collections.abc import Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass
+from itertools import count
 from pathlib import Path
 from statistics import fmean, median
+from typing import Any
 
 import numpy
 
@@ -21,12 +23,13 @@ from cli.local.daemons import LocalPeer, PeerFailed, end_process, local_peer, wa
 
 SCRIPT = Path(__file__).with_name("script.py")
 ROUNDS = 1000
+ASK_EVERY = 20  # samples
 WARM_UP = 3  # the exchanges in which the plan settles, and memory is first touched
 
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """One owner's mean exchange, with the checkpoints that fell into the measured time."""
+    """One owner's mean turn, with the checkpoints that fell into the measured time."""
 
     cpu_s: dict[str, float]  # by process
     # Of all processes. The median leaves out a rare checkpoint, whose CPU time is mostly the
@@ -35,6 +38,7 @@ class Exchange:
     steps_s: float  # of its turn
     wait_s: float
     bits: float
+    fragments: float
     checkpoints: int
     memory_mb: float  # the peak of the whole run, beyond the script's own
 
@@ -59,42 +63,50 @@ def measure(weights: int, *, owners: int, mbit: float, exchanges: int) -> Exchan
         started = []
         for number, peer in enumerate(peers):
             peer.approve()
-            result = peer.data_dir.with_suffix(".json")
+            result = peer.data_dir.with_suffix(".jsonl")
             command = ["env", f"GOSSIPD_DATA_DIR={peer.data_dir}", sys.executable, "-P"]
-            command += map(str, (SCRIPT, weights, number, WARM_UP + exchanges, result))
+            command += map(str, (SCRIPT, weights, number, result))
             with result.with_suffix(".log").open("w") as log:
                 script = subprocess.Popen(command, stdout=log, stderr=log)
             stack.callback(end_process, script)
             started.append(Owner(peer, script, result))
 
         checkpoints: dict[Path, float] = {}  # when the first owner's were first seen
+        polls = count()
 
         def have_results() -> bool:
-            are_written = all(owner.result.exists() for owner in started)
             for owner in started:
                 if owner.script.poll() is not None:
                     raise PeerFailed(owner.result.with_suffix(".log").read_text()[-2000:])
                 owner.sample()
             for file in peers[0].data_dir.glob("checkpoints/*/*.safetensors"):
                 checkpoints.setdefault(file, time.monotonic())
-            return are_written
+            # Asking costs the daemon CPU time, which would count.
+            is_due = next(polls) % ASK_EVERY == 0
+            return is_due and len(_turns_of(started[0])) > WARM_UP + exchanges
 
         wait_until(have_results, LIMIT_S, "the exchanges", poll_s=SAMPLE_S * owners)
-        results = [_exchange_of(owner, checkpoints.values()) for owner in started]
+        results = [_exchange_of(owner, exchanges, checkpoints.values()) for owner in started]
         return max(results, key=lambda exchange: sum(exchange.cpu_s.values()))
 
 
-def _exchange_of(owner: Owner, seen_at: Iterable[float]) -> Exchange:
-    result = json.loads(owner.result.read_text())
-    owner.subtract_script(result["status"])
-    totals = numpy.array(result["totals"][WARM_UP - 1 :])
+def _turns_of(owner: Owner) -> list[dict[str, Any]]:
+    """Return the last row of each turn."""
+    history = owner.peer.call("metrics.get", limit=1000)["history"]
+    return [row for row in history if "exchange_round" not in row]
+
+
+def _exchange_of(owner: Owner, exchanges: int, seen_at: Iterable[float]) -> Exchange:
+    status, *lines = map(json.loads, owner.result.read_text().split("\n")[:-1])
+    owner.subtract_script(status)
+    by_round = {round: totals for round, *totals in lines}
+    last_warm_up, *rows = _turns_of(owner)[WARM_UP - 1 :][: exchanges + 1]
+    totals = numpy.array([by_round[row["round"]] for row in (last_warm_up, *rows)])
     wall_s, script_s, steps_s = numpy.diff(totals, axis=0).T  # of each exchange
     cpu_s = {"script": script_s}
     for name in ("learner", "daemon"):
         samples = [sample[name] for sample in owner.cpu_s]
         cpu_s[name] = numpy.diff(numpy.interp(totals[:, 0], owner.clock_s, samples))
-    history = owner.peer.call("metrics.get", limit=1000)["history"]
-    rows = [row for row in history if "exchange_round" not in row][WARM_UP:][: len(totals) - 1]
     if not all(row["mixed"] and row.get("plan", {}).get("bits") for row in rows):
         raise PeerFailed("an exchange was not compressed, or not mixed")
     bits = fmean(row["plan"]["bits"] for row in rows)
@@ -105,6 +117,7 @@ def _exchange_of(owner: Owner, seen_at: Iterable[float]) -> Exchange:
         steps_s=fmean(steps_s),
         wait_s=fmean(wall_s - steps_s),
         bits=bits,
+        fragments=fmean(row["plan"].get("fragments", 1) for row in rows),
         checkpoints=checkpoints,
         memory_mb=sum(owner.peak_mb.values()),
     )

@@ -86,3 +86,10 @@ def stream_of(fragments: int, *, span: int, planned_span: int, drains: bool) -> 
     """Begin a turn of `span` rounds. The last turn may be shorter than the `planned_span`. It then
     has fewer legs, because shorter ones would wait for their results."""
     return Stream(fragments, max(1, fragments * span // max(span, planned_span)), drains)
+
+
+def streamed_s(steps_s: float, exchanges_s: float, *, turns: int) -> float:
+    """Estimate the time of a streamed run from the sums of its steps and of its exchanges. No step
+    hides the last exchange, which has the bits of two."""
+    last_s = 2 * exchanges_s / (turns + 1)
+    return max(steps_s, exchanges_s - last_s) + last_s

@@ -35,6 +35,7 @@ from learner.job.plans import can_overlap, has_joint_model, may_have_plan, with_
 from learner.job.reading import job_from_table
 from learner.job.sections.plan import PlanSettings
 from learner.job.settings import Job
+from learner.job.streaming import MIN_WEIGHTS, streamed_s
 from learner.lab.script_run import CannotPool, ScriptOutcome, run_script
 from learner.lab.scripts.script import Script
 from learner.protocol.comparison import WAYS, Progress, Request, Result
@@ -178,12 +179,16 @@ class _Comparison:
             round_steps=training.local_steps,
             rounds=training.rounds,
             can_span=is_joint and can_overlap(job),
+            latency_s=0.0
+            if whole.can_stream and self._first_weights.numel() >= MIN_WEIGHTS
+            else None,
         )
         owner = Owner(
             steps_s=training.local_steps * self._step_s,
             work_s=compressed.work_s,
             rate=self._bytes_per_s / (owners - 1 if is_joint else neighbours),
             whole_work_s=whole.work_s,
+            saving=owners / 2 if is_joint else 1.0,
         )
         plan = plan_exchange(workload, [owner] * owners)
         return replace(with_chosen_graph(job), plan=_as_fixed(plan))
@@ -203,15 +208,20 @@ class _Comparison:
         job = outcome.job
         rounds = max(outcome.steps) / job.training.local_steps
         exchanges_s += rounds * outcome.work_s
+        turns = math.ceil(rounds / job.plan.rounds)
+        if job.plan.fragments > 1:
+            return streamed_s(steps_s, exchanges_s, turns=turns)
         overlap = job.plan.overlap or job.training.delay
-        overlapped_s = (math.ceil(rounds / job.plan.rounds) - 1) * overlap * self._step_s
+        overlapped_s = (turns - 1) * overlap * self._step_s
         return steps_s + max(0.0, exchanges_s - overlapped_s)
 
 
 def _as_fixed(plan: Plan) -> PlanSettings:
     """Convert a plan for equal owners to a job's section [plan]."""
     bits = plan.bits[0] if plan.bits else 0.0
-    return PlanSettings(bits=bits, rounds=plan.rounds, overlap=plan.overlap)
+    return PlanSettings(
+        bits=bits, rounds=plan.rounds, overlap=plan.overlap, fragments=plan.fragments
+    )
 
 
 def compare(request: Request, on_progress: Callable[[Progress], None]) -> Iterator[Result]:

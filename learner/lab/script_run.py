@@ -69,6 +69,7 @@ class ScriptOutcome(Outcome):
     work_s: float = 0.0  # the CPU time that gossipd needs for one owner's round
     message_bytes: int = 0  # the size of the last whole message
     follows_plans: bool = False  # whether all scripts support a plan's spans and overlap
+    can_stream: bool = False  # whether they all support streaming
     first_weights: Tensor | None = None  # the initial model, float32 [1, d]
     notes: list[str] = field(default_factory=list)  # remarks about the run, for the user
 
@@ -304,6 +305,7 @@ def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federat
     step_times_s = [trainer.step_times_s or [0.0] for trainer in trainers]
     outcome.step_s = max(map(statistics.median, step_times_s))
     outcome.follows_plans = all(trainer.follows_plans for trainer in trainers)
+    outcome.can_stream = all(trainer.can_stream for trainer in trainers)
     model_bytes = BYTES_PER_WEIGHT * trainers[0].layout.dimension
     # Pooling sends a gradient, which is as large as a model, in every step.
     if outcome.kind == "centralized":

@@ -43,6 +43,13 @@ class LearnerThread:
         self._theirs = theirs
 
     def ask(self, command, payload=b""):
+        """(reply, payload) of a command, whose payload has float32 values."""
+        reply, data = self.ask_bytes(command, payload)
+        if isinstance(reply, Configured):
+            return reply, data
+        return reply, torch.frombuffer(data, dtype=torch.float32) if data else None
+
+    def ask_bytes(self, command, payload=b""):
         """(reply, payload) of a command; at pauses the work goes on."""
         until = time.monotonic() + self.limit_s
         self._channel.send(command, payload)
@@ -52,9 +59,7 @@ class LearnerThread:
             self.between(reply)
             self._channel.send(GoOn())
             reply, data = self._channel.receive()
-        if isinstance(reply, Configured):
-            return reply, data
-        return reply, torch.frombuffer(data, dtype=torch.float32) if data else None
+        return reply, data
 
     def look(self, command):
         """A command during a pause."""
@@ -62,13 +67,22 @@ class LearnerThread:
         return self._channel.receive()[0]
 
     def configure(
-        self, *, resume=False, fragments=1, algorithm=None, secure=False, privacy=None, **training
+        self,
+        *,
+        resume=False,
+        fragments=1,
+        algorithm=None,
+        secure=False,
+        privacy=None,
+        plan=None,
+        **training,
     ):
         table = {"model": {"name": "script"}, "training": {"local_steps": 2, "rounds": 3}}
         table["gossip"] = {"fragments": fragments}
         table["training"] |= {"min_peers": 1} | training
         table |= {"algorithm": algorithm} if algorithm else {}
         table |= {"privacy": {"secure_aggregation": True}} if secure else {}
+        table |= {"plan": plan} if plan else {}
         if privacy:
             table.setdefault("privacy", {}).update(privacy)
         command = Configure(
