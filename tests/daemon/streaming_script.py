@@ -74,7 +74,7 @@ class Script(unreliable_peers.Script):
         own = torch.nonzero(self.y % 4 == owner.number % 4)[:, 0]
 
         def evaluate():
-            if self.peer.is_joint:  # the first one of each step; comparisons may follow
+            if self.peer and self.peer.is_joint:  # the first of a step; comparisons may follow
                 seen.evaluated.setdefault(self.peer.steps_done, model.shared())
             return {"accuracy": self.accuracy()}
 
