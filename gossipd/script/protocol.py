@@ -25,6 +25,7 @@ Messages from the script:
 The fields of `done`:
 - `steps`: the number of steps in the turn. It may be 0 if `ends` is true;
 - `fragment`: after a leg, whether the script can write its fragment. It may then have no steps;
+- `grows`: whether it trains further layers. It needs a turn without legs to bring them;
 - `loss`, `first_loss`: the mean loss and the first loss, or null;
 - `figures`: the script's metrics;
 - `steps_s`, `step_s`: the seconds of all the turn's steps, and of a typical step;

@@ -53,6 +53,8 @@ class AttachedScript:
         """The size of its training set."""
         self.has_ended = False
         """Whether it has said that it trains no further."""
+        self.grows = False
+        """Whether it has said that it trains further layers."""
         self.warnings: list[str] = []
         """Warnings for the script's owner. They are sent before the next turn."""
         self.changed_ranges: Ranges = ()
@@ -130,6 +132,7 @@ class AttachedScript:
         self.hello = hello
         self.samples = hello.samples
         self.has_ended = False
+        self.grows = False
         self._replaces_model = True
         self._last_evaluation_problem = ""
         self.warnings = warnings_for(self._job, hello)

@@ -284,8 +284,8 @@ class ScriptTrainer:
 
     @property
     def can_stream(self) -> bool:
-        """Whether the script can take a turn in legs."""
-        return self._script.hello.can_stream
+        """Whether the script can take its next turn in legs."""
+        return self._script.hello.can_stream and not self._script.grows
 
     @property
     def resumed_span(self) -> int:
@@ -327,7 +327,7 @@ class ScriptTrainer:
         if self._rests or self._script.has_ended:
             return
         self._unsent_fragments = 0
-        if self.leg is not None and not self.can_stream:
+        if self.leg is not None and not self._script.hello.can_stream:
             if not self.has_script():
                 raise LearnerError("script", NO_SCRIPT)
             self._script.reload_model()
@@ -462,6 +462,7 @@ class ScriptTrainer:
     def _note_progress(self, done: Message) -> None:
         script = self._script
         script.has_ended = done["ends"]
+        script.grows = bool(done.get("grows"))
         # Only clients of Flower report their size after a turn, and each turn uses all their data.
         if samples := done["samples"]:
             script.samples = samples

@@ -17,7 +17,7 @@ BOUND = 0.125  # to which the script clamps its first layer
 
 class Model(nn.Module):
     """The first layer has more than half of the weights. One layer is used twice, one is personal,
-    and `still` has the learning rate 0."""
+    one frozen, and `still` has the learning rate 0."""
 
     def __init__(self, random):
         super().__init__()
@@ -34,15 +34,16 @@ class Model(nn.Module):
         for weight in self.parameters():
             nn.init.uniform_(weight, -0.15, 0.15, generator=random)
         nn.init.ones_(self.norm.weight)
+        self.frozen = nn.Parameter(torch.zeros(24), requires_grad=False)
 
     def forward(self, inputs):
         self.calls += self.training
         hidden = self.second(self.norm(self.first(inputs)).relu()).relu()
         hidden = hidden + self.again(self.twice(self.still(hidden)).tanh())
-        return self.head(hidden) + self.offset
+        return self.head(hidden + self.frozen) + self.offset
 
     def shared(self):
-        weights = (weight for weight in self.parameters() if weight is not self.offset)
+        weights = (weight for name, weight in self.named_parameters() if "." in name)
         return torch.cat([weight.detach().flatten() for weight in weights])
 
 

@@ -68,9 +68,12 @@ def streams(owner):
     return [row["round"] for row in owner.rows if "fragments" in (row.get("plan") or {})]
 
 
-@pytest.mark.gate
 @pytest.mark.parametrize(
-    ("upload_s", "min_share"), [(lines_of("abcd"), 0.9), (lines_of("abcd", d=3 * UPLOAD_S), 0.8)]
+    ("upload_s", "min_share"),
+    [
+        pytest.param(lines_of("abcd"), 0.9, marks=pytest.mark.gate),
+        (lines_of("abcd", d=3 * UPLOAD_S), 0.8),
+    ],
 )
 async def test_the_automatic_plan_streams_and_rounds_keep_their_meaning(peers, upload_s, min_share):
     network = Network(upload_s, rounds=60)
@@ -102,8 +105,7 @@ async def test_a_fixed_plan_gives_the_same_bits_on_any_line(peers, tmp_path):
     assert models[0].equal(models[1])
 
 
-@pytest.mark.gate
-@pytest.mark.parametrize("algorithm", ["scaffold", "dpsgd"])
+@pytest.mark.parametrize("algorithm", [pytest.param("scaffold", marks=pytest.mark.gate), "dpsgd"])
 async def test_a_script_is_told_of_the_joint_model_only_while_it_has_that(peers, algorithm):
     training = {"evaluate_every": 1}
     network = Network(lines_of("abc"), rounds=9, plan=FIXED, training=training, algorithm=algorithm)
@@ -151,6 +153,29 @@ async def test_zeros_clamps_and_weights_that_are_frozen_tied_or_personal_stay(pe
         assert not scripts[0].model.offset.equal(scripts[1].model.offset)
 
 
+@pytest.mark.parametrize("step", [32, 35, 36])
+async def test_a_layer_that_is_unfrozen_within_a_turn_takes_part(peers, monkeypatch, step):
+    monkeypatch.setattr(streaming_script.Script, "kill", lambda script: None)  # with its learner
+
+    def unfreeze(model, optimizer, steps_done):
+        if steps_done == step:
+            model.frozen.requires_grad_(True)
+
+    network = Network(lines_of("abc"), rounds=13, plan=FIXED)
+    for owner in network.owners:
+        owner.after_step = unfreeze
+    async with peers() as start:
+        await network.train(start)
+        scripts = network.final_scripts()
+        for script in scripts:
+            assert script.model.frozen.any()
+            assert script.model.frozen.equal(scripts[0].model.frozen)
+            assert script.model.shared().equal(scripts[0].model.shared())
+            assert script.seen.positions[-1] == (13, 129)
+        assert streams(network.owners[0])[-1] == 13
+        assert not any(map(warnings, network.owners))
+
+
 @pytest.mark.parametrize(
     ("factor", "step"),
     [
@@ -173,8 +198,7 @@ async def test_the_guard_undoes_a_bad_batch_before_a_fragment_leaves(peers, fact
         assert kinds == [[], [], ["outlier"]]
 
 
-@pytest.mark.gate
-@pytest.mark.parametrize("steps", [32, 35, 50])
+@pytest.mark.parametrize("steps", [pytest.param(32, marks=pytest.mark.gate), 35, 50])
 async def test_scripts_that_end_early_leave_all_their_fragments(peers, steps):
     """Their last edit arrives as it is, like best weights that they have loaded."""
 
@@ -230,7 +254,7 @@ async def test_all_wait_with_compression_while_one_script_cannot_stream(peers, m
 @pytest.mark.parametrize(
     ("event", "lasts_s", "fetched"),
     [
-        pytest.param("join", 0.0, ["model", "state"], marks=pytest.mark.gate),
+        ("join", 0.0, ["model", "state"]),
         ("restart", 20.0, ["model", "state"]),
         *((event, 9.0, []) for event in ("pause", "sleep", "cut", "hang")),
         ("flap", 20.0, []),

@@ -7,6 +7,8 @@ from torch import nn
 import gossipd
 from learner.protocol.messages import Snapshot
 from tests.fake_gpu import NAME
+from tests.gossipd import streamed_script
+from tests.gossipd.test_streamed_turns import final_model
 
 
 def network():
@@ -43,3 +45,11 @@ def test_a_script_moves_its_model_and_gossipd_keeps_no_copy_there(
     weights = torch.cat([weight.cpu().flatten() for weight in model[1:].parameters()])
     assert torch.equal(weights, learner.ask(Snapshot())[1][: len(weights)])
     assert "differ" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("form", ["plain", "channels_last"])
+def test_a_model_on_the_device_is_streamed_as_on_the_cpu(gpu, folder, training, form):
+    expected, _ = final_model(folder, training, lambda: streamed_script.train("plain"))
+    weights, joint = final_model(folder, training, lambda: streamed_script.train(form, NAME))
+    assert weights.equal(joint)
+    assert (weights - expected).abs().max() < 5e-4

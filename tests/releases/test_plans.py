@@ -30,6 +30,11 @@ model.name = "script"
 training = {{ rounds = {ROUNDS}, local_steps = 5, min_peers = 2 }}
 plan = {{ {", ".join(f"{key} = {value}" for key, value in PLAN.items())} }}
 """
+AUTOMATIC_JOB = f"""
+model.name = "script"
+training = {{ rounds = {ROUNDS}, local_steps = 5, min_peers = 2 }}
+plan.auto = true
+"""
 # The owners' losses are |w|²/2 and 4|w − target|²/2. Their sum is lowest at 0.8 target, and `error`
 # is the relative distance from there. Plain averaging would end with an error of 0.11.
 # A third owner, cy, has its own optimum there.
@@ -72,6 +77,10 @@ def network(tmp_path_factory):
 
 def history_of(peer):
     return peer.call("metrics.get", limit=2 * ROUNDS)["history"]
+
+
+def plans_of(peer):
+    return [row["plan"] for row in history_of(peer) if row.get("plan")]
 
 
 def newest_checkpoint(peer, run):
@@ -148,6 +157,31 @@ def test_beside_the_last_release_a_new_run_compresses(network, commit):
     check_one_final_model([network.script(ann, TODAY, "ann"), network.script(bob, commit)])
     for peer in (ann, bob):
         check_compressed(peer, after=4, partners=1)
+
+
+@pytest.mark.parametrize("commit", WITHOUT_COUNT[-1:])
+def test_the_automatic_plan_waits_beside_a_release_and_streams_after_its_upgrade(
+    network, commit, monkeypatch
+):
+    monkeypatch.setenv("GOSSIPD_OVERLAY_UPLOAD_LIMIT", "0.5")  # Mbit/s
+    (network.folder / "job.toml").write_text(AUTOMATIC_JOB)
+    ann = network.daemon("ann", TODAY, "--job", str(network.folder / "job.toml"))
+    bob = network.daemon("bob", commit, "--join", ann.ticket)
+    first = network.script(ann, TODAY, "ann")
+    second = network.script(bob, commit, str(2 * STOPS_IN))
+    second.stdout.readline()
+    plans = plans_of(ann)
+    assert any(plan["bits"] for plan in plans[1:])
+    assert not any("fragments" in plan for plan in plans)
+
+    stop(bob.process)
+    stop(second)
+    bob = network.daemon("bob", TODAY)
+    outcomes = [outcome_of(script)[0] for script in (first, network.script(bob, TODAY))]
+    assert outcomes[0]["end"]["digest"] == outcomes[1]["end"]["digest"]
+    assert outcomes[0]["end"]["error"] < 0.2
+    for peer in (ann, bob):
+        assert any("fragments" in plan for plan in plans_of(peer))
 
 
 @pytest.mark.parametrize("upgraded", [THREE, THREE[1:]], ids=["all owners", "two owners"])

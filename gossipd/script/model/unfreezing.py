@@ -88,6 +88,9 @@ class TrainedModel:
         personal = self.declared.personal() if new else {}
         return known, {name: weight for name, weight in new.items() if id(weight) not in personal}
 
+    def has_new_layers(self) -> bool:
+        return bool(self._known_and_new()[1])
+
     def has_grown(self) -> bool:
         """Check whether the script trains more layers than before. If so, reset them to their
         originals, if any were kept, and rebuild `weights`."""

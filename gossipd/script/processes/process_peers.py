@@ -78,7 +78,7 @@ def remember(key: PeerKey, peer: AttachedPeer) -> None:
 
 def forget(peer: AttachedPeer) -> None:
     """Unregister a peer that has left the network."""
-    for key in [key for key, other in _peers.items() if other is peer]:
+    for key in [key for key, other in _peers.copy().items() if other is peer]:
         _peers.pop(key, None)
 
 

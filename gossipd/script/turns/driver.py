@@ -521,10 +521,10 @@ class Turns:
         )
         # Attaching begins the turn anew. With a plan, the script has taken some of the turn's steps
         # during the overlap. Count them as borrowed, or they would be taken twice.
-        position = self._position if self._is_planned_turn else 0
+        overlap_steps = self.steps.position_in_turn() if self._is_planned_turn else 0
         self._handle(Script.GREW)  # disconnects and attaches again, with a longer shared vector
         if self._is_attached:
-            self.steps.borrowed = max(0, position - self._position)
+            self.steps.borrowed = overlap_steps
             self._update_peer_round()
 
     def _attach_again(self) -> None:

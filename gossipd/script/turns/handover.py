@@ -186,6 +186,10 @@ class Handover:
         """Restore the optimizers and the unexchanged tensors. `apply` has replaced the weights."""
         self._recovery.undo()
 
+    def has_new_layers(self) -> bool:
+        """Check whether `has_grown` would be true, and change nothing."""
+        return self._trained.has_new_layers()
+
     def has_grown(self) -> bool:
         """Check whether the script has unfrozen further layers. If so, they are exchanged from now
         on, and the script must attach again.

@@ -114,6 +114,7 @@ class LocalSteps:
         done = {
             "steps": steps,
             "fragment": has_fragment,
+            "grows": self._handover.has_new_layers(),
             "loss": loss if steps else None,
             "steps_s": steps_s,
             "step_s": step_s,

@@ -216,8 +216,9 @@ def _answer(state: State, request: Request | None) -> Transition:
     match request:
         case Turn():  # it covers the rounds from `round` to `last_round`
             state = replace(state, round=request.last_round, rounds_done=request.round - 1)
-            state = replace(state, phase=Phase.TRAINING, overlap=request.delay, is_turn_new=True)
-            return replace(state, is_leg=request.leg is not None), [request]
+            state = replace(state, phase=Phase.TRAINING, overlap=request.delay)
+            is_leg = request.leg is not None  # a model cannot grow while a fragment is in flight
+            return replace(state, is_leg=is_leg, is_turn_new=not is_leg), [request]
         case Snapshot(is_edited=True) if state.phase is Phase.OFFERING and state.overlap:
             return state, [request]
         case Snapshot() | Proceed() | Undo():

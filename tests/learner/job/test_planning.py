@@ -131,6 +131,12 @@ def test_a_job_leaves_its_plan_open_unless_it_names_its_exchange(table, leaves_p
         ({"plan": {"auto": True, "bits": 2}}, "does not go with a fixed plan"),
         ({"plan": {"rounds": 2, "overlap": 20}}, "at most 19"),
         ({"plan": {"overlap": 2}, "training": {"round_s": 5}}, "without training.round_s"),
+        ({"plan": {"fragments": 4}}, "needs compression"),
+        ({"plan": {"fragments": 2, "bits": 3}}, "half of all steps"),
+        ({"plan": {"fragments": 4, "bits": 3, "overlap": 1}}, "has an overlap already"),
+        ({"plan": {"fragments": 4, "bits": 3}, "training": {"local_steps": 3}}, "a step for each"),
+        ({"plan": {"fragments": 4, "bits": 3}, "training": {"round_s": 5}}, "training.round_s"),
+        ({"plan": {"fragments": 4, "bits": 3}, "gossip": {"topology": "ring"}}, "or complete"),
     ],
 )
 def test_an_impossible_plan_is_refused(table, problem):
