@@ -19,8 +19,8 @@ from gossipd.script.hooks.step_hooks import hook_steps
 from learner.job.planning import Plan
 
 RUN = Run(GOSSIPD, "four", "words", 1000, 100.0, 1)
-CURVE = [(50.0, 70.0), (120.0, 78.0)]
-GOOD = Figures(120.0, 0.83, 100.2, 1000, 78.0, [CURVE] * 4, [9.0] * 4)
+CURVE = [(50.0, 70.0), (108.0, 78.0)]
+GOOD = Figures(108.0, 0.93, 100.2, 1000, 78.0, [CURVE] * 4, [9.0] * 4)
 
 
 def flower(round_steps):
@@ -81,9 +81,10 @@ def test_each_bound_can_be_missed_alone(change, missed):
         ("secure", {"share": 0.34}, "of the time in steps"),
         ("drops", {"taking_part": 0.89}, "takes part in 89%"),
         ("drops", {"lost_links": 0}, "0 links were lost"),
-        ("drops", {"curves": [CURVE, [(120.0, 75.9)]]}, "2.10 points behind `four`"),
-        ("thirty-two", {"curves": [[(110.0, 72.0), (121.0, 78.0)]]}, "6.00 points behind `four`"),
-        ("two", {"curves": [[(133.0, 77.0)]]}, "after 133 s, and that after 120 s"),
+        ("drops", {"curves": [CURVE, [(108.0, 75.9)]]}, "2.10 points behind `four`"),
+        ("thirty-two", {"curves": [[(100.0, 72.0), (109.0, 78.0)]]}, "6.00 points behind `four`"),
+        ("two", {"total_s": 111.0}, "takes 111 s, at most 110"),
+        ("two", {"score": 77.4}, "0.60 points behind 0.8.0"),
     ],
 )
 def test_each_bound_of_a_case_can_be_missed_alone(case, change, missed):
@@ -131,7 +132,7 @@ def test_fedavg_gets_at_least_gossipds_time_and_is_repeated_if_that_changes(tmp_
 
 
 def test_the_laboratory_has_the_daemons_plan_and_the_time_of_its_bytes(tmp_path):
-    assert plan_of(replace(RUN, case="thirty-two")) == Plan((3.0,) * 32, rounds=2)
+    assert plan_of(replace(RUN, case="thirty-two")) == Plan((3.0,) * 32, fragments=4)
     figures = simulate_gossipd(
         replace(RUN, case="two", task="transformer", steps=20), tmp_path, tmp_path
     )
