@@ -6,7 +6,7 @@ Tensors are in segments (`gossipd.script.transport.segments`).
 
 A round goes like this: the learner sends `turn`, and the script trains and sends `done`. The
 learner answers with `write`, and the script with `written`. The next `turn` brings the mixed model.
-A streamed turn has these messages for each of its legs (`gossipd.script.turns.fragments`).
+A streamed turn has these messages for each of its legs (`gossipd.script.transport.fragments`).
 
 Messages from the script:
 - hello: see `gossipd.script.transport.handshake`;

@@ -136,7 +136,8 @@ def test_the_laboratory_has_the_daemons_plan_and_the_time_of_its_bytes(tmp_path)
     figures = simulate_gossipd(
         replace(RUN, case="two", task="transformer", steps=20), tmp_path, tmp_path
     )
-    assert figures.total_s == pytest.approx(2.0 + 2 * 0.1 * figures.exchange_bits)
+    # The steps take 2 s, and hide all but the last two thirds of the two turns' bytes.
+    assert figures.total_s == pytest.approx(2.0 + 2 / 3 * 2 * 0.1 * figures.exchange_bits)
     assert figures.curves[0][-1] == (figures.total_s, figures.score)
 
 

@@ -31,7 +31,6 @@ from gossipd.script.guard.running_statistics import running_statistics
 from gossipd.script.hooks.optimizers import Optimizers, weights_in
 from gossipd.script.hooks.step_hooks import listen_to_steps
 from gossipd.script.model.buckets import norms
-from gossipd.script.model.fragments import Fragments
 from gossipd.script.model.pieces import Range
 from gossipd.script.model.tensors import local_shard
 from gossipd.script.model.unfreezing import TrainedModel
@@ -47,6 +46,7 @@ from gossipd.script.optimization.slow_weights import make_equal
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Message
 from gossipd.script.transport.connection import Attachment
+from gossipd.script.transport.fragments import Fragments
 
 if TYPE_CHECKING:
     from torch import Tensor

@@ -6,7 +6,7 @@ turn. `apply` loads the mixed model in one of three ways:
 - without an overlap, the script has waited, and the segment `model` replaces its weights;
 - with an overlap, the script has trained on. It adds `model` − `sent` to its weights, which keeps
   these steps. The segment `sent` has the weights from before the mixing;
-- if the model is streamed, the result overwrites one fragment (`gossipd.script.model.fragments`).
+- if the model is streamed, a result overwrites one fragment (`gossipd.script.transport.fragments`).
 
 All processes call these methods. Those without the segments pass None in their place.
 
@@ -26,7 +26,6 @@ from gossipd.script.guard.outliers import ScriptGuard
 from gossipd.script.guard.recovery import Recovery
 from gossipd.script.hooks.optimizers import Optimizers, weights_in
 from gossipd.script.model.fingerprint import Fingerprint
-from gossipd.script.model.fragments import Fragments
 from gossipd.script.model.pieces import Range
 from gossipd.script.model.tensors import Ranges, Tensors, Weights, dimension
 from gossipd.script.model.unfreezing import TrainedModel
@@ -41,6 +40,7 @@ from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Message
 from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment
+from gossipd.script.transport.fragments import Fragments
 from gossipd.script.transport.requests import Leg, Turn
 from gossipd.script.turns.joint_model import ScoreCheck, fingerprint_of
 from gossipd.script.turns.loan import Loans
