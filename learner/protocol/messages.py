@@ -224,6 +224,7 @@ LOOKS = (
     HashModel,
     SaveCheckpoint,
     TellScript,
+    LoadKernels,
     DescribeJoint,
     GiveJointState,
     ReduceSlice,
