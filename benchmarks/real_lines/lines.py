@@ -61,7 +61,8 @@ def dropping_link(first: Host, second: Host, *, drops: int, every_s: float) -> I
 
     def change_rules(action: str) -> None:
         for host, other in ((first, second), (second, first)):
-            rule = ["INPUT", "-s", other.address, "-p", "tcp", "-j", "REJECT"]
+            rule = ["INPUT", "-s", other.address, "-p", "tcp"]
+            rule += ["!", "--tcp-flags", "RST", "RST", "-j", "REJECT"]  # the resets must arrive
             run_command(*host.prefix, "iptables", action, *rule, "--reject-with", "tcp-reset")
 
     def drop() -> None:
