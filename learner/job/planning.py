@@ -152,9 +152,9 @@ def _streamed(
     if steps < fragments:  # each leg needs a step
         fragments = FEWER_FRAGMENTS
 
-    # Only in a short run does less than `enough_s` fit into a turn. Fewer bits cannot save much if
-    # the work takes most of that time.
-    turn_s = rounds * round_s
+    # Each exchange has to fit into the shortest leg. Only in a short run does less than `enough_s`
+    # fit. Fewer bits cannot save much if the work takes most of that time.
+    turn_s = fragments * (steps // fragments) * round_s / workload.round_steps
     fitting_s = max(turn_s / SLACK - work_s, work_s)
     free_s = turn_s / 2 - work_s
     transfer_s = _with_minimum_bits(max(free_s, min(enough_s, fitting_s)), speeds, steps)
