@@ -31,6 +31,7 @@ from daemon.storage.store import Store
 from learner.job.settings import Data, Gossip, Job, Model, Optimizer, Partition, Training
 from learner.learner import Learner
 from learner.protocol.messages import (
+    LOOKS,
     Configure,
     Failed,
     LocalDone,
@@ -236,11 +237,17 @@ class InlineLearner:
         self._gone = trio.Event()
         self._how = ""
         self._ahead_s = 0.0  # the part of the next round's `work_s` that has passed
+        self._is_in_turn = False
 
     async def call(self, command, answer, payload=(), between=None):
+        assert isinstance(command, LOOKS) or not self._is_in_turn, "a learner would refuse that"
         if isinstance(command, RunLocal):
             ahead_s, self._ahead_s = self._ahead_s, 0.0
-            await self._work(command.round, self._peer.work_s - ahead_s, between)
+            self._is_in_turn = True
+            try:
+                await self._work(command.round, self._peer.work_s - ahead_s, between)
+            finally:
+                self._is_in_turn = False
         elif isinstance(command, RunAhead):
             training = self.learner._session._job.training
             self._ahead_s = self._peer.work_s * training.delay / training.local_steps
