@@ -342,7 +342,7 @@ class Peer:
         weights, and waits for the next turn or the job's end.
         """
         self._refuse_if_replaced()
-        if self.is_in_job and self.has_done_turn():
+        if self.is_in_job and self._turns.has_done_turn():
             self._turns.after_step()
         return self.is_in_job
 
@@ -396,10 +396,10 @@ class Peer:
             raise Refused(REPLACED)
 
     def has_done_turn(self) -> bool:
-        """Check whether the turn has all its steps. The next `step` then exchanges the weights,
-        unless gossipd needs further steps to check a suspicious loss.
+        """Check whether the turn, or its leg, has all its steps. The next `step` then exchanges
+        weights, unless gossipd needs further steps to check a suspicious loss.
         """
-        return self._training is not None and self._turns.has_done_turn()
+        return self._training is not None and self._turns.exchanges_next()
 
     @property
     def steps_done(self) -> int:

@@ -20,11 +20,11 @@ Messages from the script:
 - written: the answer to `write`. For `scaffold`, `gradient` is true if the turn's mean gradient was
   written too, and `waits` is true if the script takes no step before it gets `proceed`;
 - loaded, undone: the answers to `proceed` and to `undo`;
-- figures: the answer to `evaluate` (`gossipd.script.metrics.evaluations`).
+- figures: the answer to `evaluate` (`gossipd.script.metrics.evaluations`), and its `seconds`.
 
 The fields of `done`:
 - `steps`: the number of steps in the turn. It may be 0 if `ends` is true;
-- `fragment`: after a leg, whether the script can write its fragment. It may then have no steps;
+- `writes`: whether it has weights to write. Those of earlier legs need no further step;
 - `grows`: whether it trains further layers. It needs a turn without legs to bring them;
 - `loss`, `first_loss`: the mean loss and the first loss, or null;
 - `figures`: the script's metrics;

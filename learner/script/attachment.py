@@ -217,7 +217,7 @@ class AttachedScript:
             replace=self._replaces_model,
             changed=changed,
             joint=self.is_joint,
-            streamed=self.is_streamed,
+            streamed=self.is_streamed and self.hello.can_stream,
             **fields,
         )
         self._replaces_model = False

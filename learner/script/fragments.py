@@ -1,7 +1,7 @@
 """Shows one fragment of a script's model to an algorithm, as if it were a whole model.
 
 While a run streams (`learner.job.streaming`), the trainer's `x` is the joint model, and the script
-keeps its own weights. Only the fragment in flight is in shared memory, in the segment `fragment`.
+keeps its own weights. Of those, only the fragment in flight is shared, in the segment `fragment`.
 """
 
 from __future__ import annotations

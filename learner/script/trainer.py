@@ -13,8 +13,8 @@ If a turn is streamed (`learner.job.streaming`), each leg has these messages. `x
 model, and the script writes only one fragment, elsewhere (`learner.script.fragments`).
 
 Rules kept here:
-- the model `x` does not change while the script works. So snapshots, exports and checkpoints during
-  a turn give the model of the last completed round, and the script trains on meanwhile;
+- the script's steps do not change `x`. So snapshots, exports and checkpoints during a turn give the
+  model of the last exchange, and the script trains on meanwhile;
 - a turn that fails before `write` changes nothing. If the script ends while it writes, only some
   tensors of `x` have this turn's values;
 - a turn that is in a checkpoint is not repeated (`learner.script.unmixed_turn`);
@@ -30,6 +30,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from fractions import Fraction
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -111,6 +112,8 @@ class ScriptTrainer:
         # In rounds by the clock, this scales each turn's update to the effective steps.
         self.clock = TurnClock() if job.training.round_s else None
         self.guard = TurnGuard(is_private=job.privacy.active) if job.training.guard else None
+        # What the script's last evaluation has cost, without the steps for which it had to wait.
+        self.evaluation_s = math.inf
         self.is_held_back = False  # whether the guard has discarded this round's turn
         # Called regularly during a turn, so that the learner can answer other commands.
         self.between_steps: Callable[[], None] = lambda: None
@@ -121,7 +124,7 @@ class ScriptTrainer:
         self.leg: Leg | None = None  # the same for a streamed turn's next steps
         self.is_streamed = False  # whether `x` is the joint model, beside the script's own weights
         self.has_fragment = False  # whether the last leg has ended with a fragment to send
-        self._unsent_fragments = 0  # of the last weights of a script that has ended
+        self._unsent_share = Fraction(0)  # of the last weights of a script that has ended
         self._corrected_weights: slice | None = None  # those of the last result
         self._norm = 0.0  # the norm of the parameters before the turn, for the guard
         # The norm of the parameters as `check` has computed it, which saves computing it again for
@@ -320,13 +323,13 @@ class ScriptTrainer:
             raise LearnerError("script", NO_SCRIPT)
         if self._script.has_ended:
             self._wait_one_turn()  # a new script may attach meanwhile
-        if self._unsent_fragments and self._script.has_ended:
-            self._unsent_fragments -= 1
+        if self._unsent_share > 0 and self._script.has_ended and self.leg is not None:
+            self._unsent_share -= Fraction(1, self.leg.fragment.count)
             self.has_fragment = True
             self.has_gradient = False
         if self._rests or self._script.has_ended:
             return
-        self._unsent_fragments = 0
+        self._unsent_share = Fraction(0)
         if self.leg is not None and not self._script.hello.can_stream:
             if not self.has_script():
                 raise LearnerError("script", NO_SCRIPT)
@@ -356,13 +359,14 @@ class ScriptTrainer:
             self._check_turn(done, steps)
             if self.guard is not None:
                 self.guard.note_finding(done)
-            has_weights = done["steps"] if self.leg is None else done["fragment"]
+            has_weights = done.get("writes", done["steps"])
             if has_weights and not self._accept_turn(done):
                 self.is_held_back = True
                 done |= {"steps": 0, "loss": None, "figures": {}}
-            elif not has_weights and not done["ends"]:
-                # The script goes on but reports no step, so its own guard has discarded them all.
-                self.is_held_back = True
+            elif not has_weights:
+                # The script's own guard has discarded all steps, or a new model has replaced them.
+                self.is_held_back = not done["ends"]
+                done["steps"] = 0
         finally:
             self._is_working = False
         self._last_turn_s = time.monotonic() - began
@@ -538,7 +542,7 @@ class ScriptTrainer:
         self._server.send("write")
         self.has_gradient = self._server.receive("written")["gradient"]
         self.has_fragment = True
-        self._unsent_fragments = leg.fragment.count - 1 if ends else 0
+        self._unsent_share = 1 - Fraction(1, leg.fragment.count) if ends else Fraction(0)
 
     def begin_streaming(self, *, keeps_own: bool) -> None:
         """Note that `x` is the joint model now. Unless it `keeps_own`, the script loads that."""
@@ -547,7 +551,7 @@ class ScriptTrainer:
         self._script.changed_ranges = ()
         self._unmixed = None
         self._checked_norm = None
-        if keeps_own:
+        if keeps_own and self._script.hello.can_stream:
             self._has_correction = False
         else:
             self._script.reload_model()
@@ -564,13 +568,13 @@ class ScriptTrainer:
 
     def drop_last_weights(self) -> None:
         """Send no further fragment of a script that has ended."""
-        self._unsent_fragments = 0
+        self._unsent_share = Fraction(0)
 
     def stop_streaming(self) -> None:
         """Let `x` be this peer's own model again, as a merge or a whole turn needs."""
         self.is_streamed = False
-        if self._unsent_fragments:
-            self._unsent_fragments = 0
+        if self._unsent_share > 0:
+            self._unsent_share = Fraction(0)
             self.put(self.model.memory.sent)
 
     @contextmanager
@@ -667,7 +671,7 @@ class ScriptTrainer:
         """
         self._script.drop_own_steps()
         if self.is_streamed:
-            self._unsent_fragments = 0
+            self._unsent_share = Fraction(0)
             self._script.reload_model()
 
     def discard_steps(self) -> None:
@@ -764,6 +768,7 @@ class ScriptTrainer:
             self._server.take("figures")  # drop the late answer to an evaluation that timed out
             self._script.send_with_model("evaluate", **fields)
             answer = self._server.receive("figures", limit_s=EVALUATION_S)
+            self.evaluation_s = answer.get("seconds", math.inf)
             evaluation, problem = evaluation_of(answer, self._job.data.task)
             if problem:
                 self._script.report_evaluation_problem(problem)

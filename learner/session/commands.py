@@ -455,6 +455,8 @@ class Session:
         else:
             evaluation = model.evaluate_if_changed() if command.if_changed else model.evaluate()
         seconds = time.perf_counter() - started
+        if self._script is not None and self._script.is_streamed:
+            seconds = min(seconds, self._script.evaluation_s)
         samples = len(self._data.y_test)
         if evaluation is None:  # reply without an accuracy and a loss
             return messages.Evaluated(self.round, None, None, samples, seconds), NO_PAYLOAD

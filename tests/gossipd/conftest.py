@@ -36,8 +36,9 @@ class LearnerThread:
         self._ours, theirs = socket.socketpair()
         self._channel = Channel(self._ours)
         self._ours.settimeout(6 * LIMIT_S)
+        self.inside = Learner()
         self._thread = threading.Thread(
-            target=serve, args=(Channel(theirs), Learner()), daemon=True
+            target=serve, args=(Channel(theirs), self.inside), daemon=True
         )
         self._thread.start()
         self._theirs = theirs

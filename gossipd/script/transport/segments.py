@@ -34,11 +34,12 @@ class Segments:
     of its weights."""
     correction: memoryview | None = None
     """From the learner to the script, bfloat16 [2, trained]: the correction and the lookahead. The
-    learner writes it only between turns.
+    learner writes it only between turns, or a streamed fragment's part with its result.
     """
     gradient: memoryview | None = None
     """From the script to the learner, float32 [trained]: a turn's mean gradient. The script writes
-    it only between the messages `turn` and `written`.
+    it only between the messages `turn` and `written`. While the model is streamed, the learner does
+    not read it, and a script on the CPU adds up its gradients there.
     """
     fragment: memoryview | None = None
     """The fragment in flight, while the model is streamed. `FragmentAreas` has its layout."""

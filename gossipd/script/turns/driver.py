@@ -239,6 +239,12 @@ class Turns:
         has_turn = self._state.phase in (Phase.TRAINING, Phase.DETACHED)
         return has_turn and self.steps.is_turn_complete()
 
+    def exchanges_next(self) -> bool:
+        """Check whether `after_step` will offer weights. A leg's steps are the overlap of the leg
+        before it, so its `turn` arrives only in that call."""
+        ends_overlap = self._state.is_leg and self._state.must_wait(self.steps.taken)
+        return ends_overlap or self.has_done_turn()
+
     @property
     def steps_done(self) -> int:
         """The number of steps of the whole training so far. It never decreases, so that schedules
@@ -297,17 +303,27 @@ class Turns:
         """
         if self._privately is not None:
             self._privately.check()  # raises Refused if a tensor has changed without noise
+        has_unsent = self._has_unsent_change(ends=ends)
         self._is_shared_joint = False
         self._dropped_steps = 0
         has_steps = False
         if self._is_attached:
-            done = self.local.end_turn(self._attachment, ends=ends)
+            done = self.local.end_turn(self._attachment, ends=ends, has_unsent=has_unsent)
             self._connection.send("done", ends=ends, samples=samples, **done)
-            has_steps = done["fragment"] if self._state.is_leg else done["steps"] > 0
+            has_steps = done["writes"]
         if self.steps.taken or has_steps:
             self._candidates.store.after_turn(is_last=ends)
         self._handle(TurnDone(has_steps, ends, self.steps.borrowed))
         self._wait_for_learner()
+
+    def _has_unsent_change(self, *, ends: bool) -> bool:
+        """Check whether the weights may have training of earlier legs, or of this one."""
+        if ends and self._ranks.count > 1:
+            return False  # `LocalSteps.conclude` says why
+        if not self._state.is_leg:
+            return self._is_streamed
+        # A fragment that is only the loaded model would look as if the script held it still.
+        return ends or not self._dropped_steps or self.steps.taken > self._dropped_steps
 
     def _end_loan_after_step(self) -> None:
         if self._handover.loans.is_open and self.steps.taken:
@@ -396,8 +412,9 @@ class Turns:
                 self._handover.undo()
                 self._connection.send("undone")
             case Evaluate(candidate):
+                began = time.monotonic()
                 answer = self._evaluate_candidate(candidate) if candidate else self._evaluate()
-                self._connection.send("figures", **answer)
+                self._connection.send("figures", **answer, seconds=time.monotonic() - began)
             case Keep(key, kept):
                 self._candidates.keep(key, kept)
             case Best(key, round, metric, score, owners):

@@ -34,6 +34,14 @@ class _Unsent:
     change: Tensor  # on the CPU. For a parameter, bfloat16 is enough and takes half the memory
     low: Tensor  # the shard's smallest value
     high: Tensor | None  # its largest one; None for a buffer, which may count upwards
+    # Masks, None if they are empty: where only the script has had a zero, and only the joint model.
+    own_zeros: Tensor | None
+    joint_zeros: Tensor | None
+
+
+def _zeros_of(values: Tensor, *, but_not: Tensor) -> Tensor | None:
+    zeros = (values == 0) & (but_not != 0)
+    return zeros.cpu() if zeros.any() else None
 
 
 class Loans:
@@ -65,10 +73,20 @@ class Loans:
             if not own.numel():
                 continue
             is_parameter = id(tensor) in parameter_ids
-            change = own.float() - values.to(own.device, own.dtype).float()
+            lent = values.to(own.device, own.dtype)
+            change = own.float() - lent.float()
             change = change.to("cpu", torch.bfloat16 if is_parameter else torch.float32)
             low, high = own.aminmax()
-            self._unsent.append(_Unsent(tensor, change, low, high if is_parameter else None))
+            self._unsent.append(
+                _Unsent(
+                    tensor,
+                    change,
+                    low,
+                    high if is_parameter else None,
+                    own_zeros=_zeros_of(own, but_not=lent),
+                    joint_zeros=_zeros_of(lent, but_not=own),
+                )
+            )
         tensors.replace(joint, buffers=buffers)
         self._lending_s = time.monotonic() - began
 
@@ -83,7 +101,12 @@ class Loans:
             values.clamp_(min=low.minimum(unsent.low.to(low)))
             if unsent.high is not None:
                 values.clamp_(max=high.maximum(unsent.high.to(high)))
-                values.mul_(stepped.sign().abs_())
+                zeros = stepped == 0
+                if unsent.joint_zeros is not None:  # the step has not made these
+                    zeros &= ~unsent.joint_zeros.to(zeros.device)
+                if unsent.own_zeros is not None:
+                    zeros |= unsent.own_zeros.to(zeros.device)
+                values.masked_fill_(zeros, 0)
             assign(local, values if local.is_floating_point() else values.round_())
         self._unsent = None
         now = time.monotonic()

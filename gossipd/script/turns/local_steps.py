@@ -95,25 +95,23 @@ class LocalSteps:
         self._guard.conclude()
         self._handover.forget_measurements()  # the script may have changed the weights since
 
-    def end_turn(self, attachment: Attachment, *, ends: bool) -> Message:
+    def end_turn(self, attachment: Attachment, *, ends: bool, has_unsent: bool) -> Message:
         """Return the fields of `done` (`gossipd.script.protocol`), and reset the counters. `ends`
-        is true if the script trains no further."""
+        is true if the script trains no further, and `has_unsent` if streaming has left a change."""
         guard = self._guard
         steps = max(0, self.steps.taken - guard.discarded)
         first_loss = self.losses.first()
         loss, named_losses = self.losses.take()
-        # A fragment also has the steps of earlier legs. `conclude` says why some are dropped.
         is_leg = self._handover.leg is not None
-        has_fragment = is_leg and not (ends and self._ranks.count > 1)
         if ends or not guard.is_finite:
             self._handover.judge_whole_model()
-        has_weights = has_fragment if is_leg else steps > 0
+        has_weights = has_unsent or (steps > 0 and not is_leg)
         finite = not has_weights or self._handover.are_finite(attachment)
         sizes = self._handover.measure(attachment) if has_weights else None  # norms for the guard
         steps_s, step_s = self.times.take(self.steps.taken)
         done = {
             "steps": steps,
-            "fragment": has_fragment,
+            "writes": has_weights,
             "grows": self._handover.has_new_layers(),
             "loss": loss if steps else None,
             "steps_s": steps_s,

@@ -135,6 +135,12 @@ class SlicedMember:
             case _:
                 assert_never(command)
 
+    def check_state(self, command: TakeJointState, payload: Received) -> None:
+        """Raise LearnerError if `answer` would refuse this joint state."""
+        data = payload[0] if isinstance(payload, tuple) else payload
+        if len(data) or command.digest != self._joint.digest:
+            joint_state.decode(data, weight_count=self._round.weight_count, digest=command.digest)
+
     def _give_state(self, command: GiveJointState) -> memoryview:
         if not command.digest or command.digest != self._joint.digest:
             raise LearnerError("job", "this peer has another joint model by now")

@@ -173,6 +173,8 @@ class StreamedMember:
             command = replace(command, parts=part.cut(command.parts))
             return part.member.answer(command, payload)
         if isinstance(command, TakeJointState):
+            if self._parts:  # a faulty donor must not cost the fragment that waits for its entry
+                self._whole.check_state(command, payload)
             self.stop()
         return self._whole.answer(command, payload)
 
