@@ -123,6 +123,8 @@ class ScriptTrainer:
         self.turn = UNPLANNED  # the turn's span and overlap, which the caller sets before `begin`
         self.leg: Leg | None = None  # the same for a streamed turn's next steps
         self.is_streamed = False  # whether `x` is the joint model, beside the script's own weights
+        # A joint state has no buffers. Those in `x` are this peer's until their fragment's entry.
+        self._own_buffer_values = 0
         self.has_fragment = False  # whether the last leg has ended with a fragment to send
         self._unsent_share = Fraction(0)  # of the last weights of a script that has ended
         self._corrected_weights: slice | None = None  # those of the last result
@@ -440,6 +442,7 @@ class ScriptTrainer:
             "buffers": (buffers.start, buffers.stop),
             "corrected": (corrected.start, corrected.stop),
             "is_fixed": self._job.plan.is_fixed,
+            "is_joint": self.is_joint,
         }
 
     def _extent_of_turn(self) -> tuple[int, int, int]:
@@ -544,8 +547,10 @@ class ScriptTrainer:
         self.has_fragment = True
         self._unsent_share = 1 - Fraction(1, leg.fragment.count) if ends else Fraction(0)
 
-    def begin_streaming(self, *, keeps_own: bool) -> None:
-        """Note that `x` is the joint model now. Unless it `keeps_own`, the script loads that."""
+    def begin_streaming(self, *, keeps_own: bool, has_joint_buffers: bool) -> None:
+        """Note that `x` has the joint weights now. Unless it `keeps_own`, the script loads them."""
+        layout = self.layout
+        self._own_buffer_values = 0 if has_joint_buffers else layout.dimension - layout.trained
         self.is_streamed = True
         self._script.is_streamed = True
         self._script.changed_ranges = ()
@@ -562,7 +567,8 @@ class ScriptTrainer:
         self._script.note_change(
             tuple(part for part in ranges if part not in self._script.changed_ranges)
         )
-        self._corrected_weights = ranges[0]
+        self._corrected_weights, buffers = ranges
+        self._own_buffer_values -= buffers.stop - buffers.start
         self._has_correction = False
         self.mark_joint()
 
@@ -663,7 +669,8 @@ class ScriptTrainer:
 
     def mark_joint(self, is_joint: bool = True) -> None:
         """Set `is_joint`, which the script learns with its next model."""
-        self._script.is_joint = is_joint
+        has_own_buffers = self.is_streamed and self._own_buffer_values > 0
+        self._script.is_joint = is_joint and not has_own_buffers
 
     def reset_optimizer(self) -> None:
         """The model was replaced from outside. The optimizer is the script's and keeps its state,

@@ -46,10 +46,13 @@ class Model(nn.Module):
         weights = (weight for name, weight in self.named_parameters() if "." in name)
         return torch.cat([weight.detach().flatten() for weight in weights])
 
+    def with_statistics(self):
+        return torch.cat([self.shared(), self.norm.running_mean, self.norm.running_var])
+
 
 @dataclass
 class Seen:
-    """What a script has seen. Models are its shared weights, by the number of steps done."""
+    """What a script has seen. Models are by the number of steps done."""
 
     positions: list = field(default_factory=list)  # `round` and `steps_done` before each step
     told: dict = field(default_factory=dict)  # where `peer.step` has returned true
@@ -76,7 +79,7 @@ class Script(unreliable_peers.Script):
 
         def evaluate():
             if self.peer and self.peer.is_joint:  # the first of a step; comparisons may follow
-                seen.evaluated.setdefault(self.peer.steps_done, model.shared())
+                seen.evaluated.setdefault(self.peer.steps_done, model.with_statistics())
             return {"accuracy": self.accuracy()}
 
         while not (self.folder / "control.script").exists() and not self.is_killed:
@@ -99,7 +102,7 @@ class Script(unreliable_peers.Script):
             model.first.weight.data.clamp_(-BOUND, BOUND)
             owner.after_step(model, optimizer, step)
             if peer.step(loss=loss):
-                seen.told[peer.steps_done] = model.shared()
+                seen.told[peer.steps_done] = model.with_statistics()
             if peer.is_joint:
                 seen.joint[peer.steps_done] = model.shared()
         owner.after_loop(model)

@@ -112,7 +112,8 @@ async def test_a_script_is_told_of_the_joint_model_only_while_it_has_that(peers,
     async with peers() as start:
         await network.train(start)
         first, *others = (script.seen for script in network.final_scripts())
-        assert list(first.told) == [15, 35, 55, 75, 90]  # a leg after each turn, and at the end
+        # A leg after each turn, and at the end. The first turn leaves own statistics.
+        assert list(first.told) == [35, 55, 75, 90]
         for seen in (first, *others):
             assert seen.told.keys() == seen.joint.keys() == first.told.keys()
             for step, model in first.told.items():
@@ -144,7 +145,7 @@ async def test_zeros_clamps_and_weights_that_are_frozen_tied_or_personal_stay(pe
             model = script.model
             assert not model.first.weight[pruned].any()
             assert model.first.weight[~pruned].all()
-            for joint in list(script.seen.joint.values())[1:]:  # the first has initial weights
+            for joint in script.seen.joint.values():
                 assert joint[: pruned.numel()].abs().max() <= BOUND
             assert model.first.weight.abs().max() == BOUND
             assert model.still.weight.equal(script.first_weights)

@@ -17,7 +17,8 @@ class Leg:
     - `steps`: the steps of this leg, including those that were taken in the last overlap;
     - `weights`, `buffers`: the ranges of the vector that the fragment has;
     - `corrected`: the range whose correction is in the segment `fragment`; it may be empty;
-    - `is_fixed`: whether the job fixes its plan, so that no result may depend on the clock.
+    - `is_fixed`: whether the job fixes its plan, so that no result may depend on the clock;
+    - `is_joint`: whether the shared model is equal at all owners, also in its buffers.
     """
 
     first_step: int
@@ -26,6 +27,7 @@ class Leg:
     buffers: tuple[int, int]
     corrected: tuple[int, int]
     is_fixed: bool
+    is_joint: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

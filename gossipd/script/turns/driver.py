@@ -466,7 +466,9 @@ class Turns:
         """After a turn's first leg, the joint model is that of the last completed round. A loan
         needs an overlap, so that the script gets control back before anything else happens."""
         leg = self._handover.leg
-        if leg is None or leg.first_step or not (self._state.overlap and self._may_borrow_model):
+        if leg is None or leg.first_step or not leg.is_joint:
+            return False
+        if not (self._state.overlap and self._may_borrow_model):
             return False
         return leg.is_fixed or self._handover.loans.is_affordable()
 
