@@ -26,7 +26,7 @@ import site
 import struct
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -156,10 +156,11 @@ def with_home(reach: Reach | None) -> Iterator[Reach | None]:
         yield dataclasses.replace(reach, write=(folder, *reach.write))
 
 
-def readable_places(reach: Reach) -> list[str]:
-    """List for the owner what a confined process can read, besides installed software."""
+def readable_places(reach: Reach, python_path: Iterable[str] | None = None) -> list[str]:
+    """List for the owner what a confined process can read, besides installed software.
+    `python_path` has the entries of its PYTHONPATH, if they are not this process's."""
     places = [path for path in reach.read if os.path.exists(path)]
-    for entry in map(Path, readable.search_path()):
+    for entry in map(Path, readable.search_path() if python_path is None else python_path):
         limit = "" if readable.is_for_code_alone(entry) else " (Python modules and file names only)"
         if os.path.exists(entry):
             places.append(f"{os.path.abspath(entry)}{limit}")
@@ -210,10 +211,11 @@ def code_refusal(code_setting: str, config_file: object) -> Message:
     )
 
 
-def confine(reach: Reach, *, skips_modes: bool = False) -> None:
+def confine(reach: Reach, *, is_script: bool = False) -> None:
     """Limit this process to `reach`, as far as the platform can. Raises NotConfined, OSError.
 
-    With `skips_modes`, a change of a file's permissions or dates does nothing, but seems to work.
+    With `is_script`, changing a file's permissions or dates and leaving the process group do
+    nothing, but seem to work.
     """
     if not HAS_SANDBOX:
         return
@@ -226,7 +228,7 @@ def confine(reach: Reach, *, skips_modes: bool = False) -> None:
     if (landlock_version := _landlock_level()) > 0:
         landlock.restrict(_rights(reach), landlock_version)
     if has_filters:
-        seccomp.restrict(landlock_version, skips_modes=skips_modes)
+        seccomp.restrict(landlock_version, is_script=is_script)
 
 
 def _rights(reach: Reach) -> Iterator[tuple[str, int]]:

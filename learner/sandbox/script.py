@@ -20,7 +20,7 @@ def main() -> None:
     """Confine this process, and replace it by the script."""
     sandbox = json.loads(sys.argv[1])
     reach = Reach(**{name: tuple(paths) for name, paths in sandbox["reach"].items()})
-    confine(reach, skips_modes=True)
+    confine(reach, is_script=True)
     os.chdir(reach.write[0])
     os.execve(sys.executable, [sys.executable, *sys.argv[2:]], sandbox["environment"])
 

@@ -108,6 +108,11 @@ KERNEL_SERVICES: dict[str, Numbers] = {
     "inotify_add_watch": (254, 27),
     "fanotify_init": (300, 262),
 }
+# The daemon ends a script by its process group. A process that had left the group would run on.
+PROCESS_GROUPS: dict[str, Numbers] = {
+    "setpgid": (109, 154),
+    "setsid": (112, 157),
+}
 # In the next three tables, a call's first argument is the id of a process or a thread.
 SCHEDULING: dict[str, Numbers] = {
     "sched_setaffinity": (203, 122),
@@ -191,7 +196,7 @@ def is_available() -> bool:
     )
 
 
-def restrict(landlock_level: int, *, skips_modes: bool = False) -> None:
+def restrict(landlock_level: int, *, is_script: bool = False) -> None:
     """Install the filter that blocks what this version of Landlock does not. Raises OSError."""
     machine = platform.machine()
     # First kill the process if a call is for another architecture, and fail calls that are too new.
@@ -205,7 +210,7 @@ def restrict(landlock_level: int, *, skips_modes: bool = False) -> None:
     ]
     # Libraries set the mode of the checkpoints and caches that they write, and fail if they cannot.
     # The first rule for a call decides.
-    skipped = _for_each_call(MODES_AND_DATES, [_fail(0)]) if skips_modes else []
+    skipped = _for_each_call(MODES_AND_DATES | PROCESS_GROUPS, [_fail(0)]) if is_script else []
     for numbers, rule in (*skipped, *_rules(landlock_level)):
         if (number := numbers[[*MACHINES].index(machine)]) is not None:
             # If the call has another number, skip this rule.

@@ -115,9 +115,7 @@ async def _describe_offer(job: LocalJob, digest: str) -> BroughtCode:
         if command.reach is not None:
             script["writes"] = str(command.working_folder)
             brought["not_prevented"] = list(not_prevented())
-            # Its own folder exists only after its first start.
-            places = readable_places(command.reach)
-            brought["reads"] = [place for place in places if place != str(command.code_folder)]
+            brought["reads"] = command.readable_places()
     return brought
 
 

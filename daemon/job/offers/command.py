@@ -8,7 +8,8 @@ Rules kept here:
 - the script's folder is written anew for each start, from the text with the approved hash. The
   sandbox cannot write there;
 - until the sandbox is closed, nothing depends on the working folder, which an earlier script has
-  written. `learner.sandbox.script` enters it only afterwards.
+  written. `learner.sandbox.script` enters it only afterwards;
+- no search path leads into the working folder, or a file there would run in place of a library.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from gossipd.launch import python_arguments
 from gossipd.script_path import script_path_variables
 from gossipd.system import shell
 from gossipd.system.files import remove_tree
-from learner.sandbox import confinement
+from learner.sandbox import confinement, readable
 from learner.sandbox.confinement import Reach
 
 PLACEHOLDER = "{offer}"
@@ -32,6 +33,7 @@ READ_ONLY = 0o400
 # Where libraries look for pretrained models, by the variable that says so. The script has another
 # home, and reads these folders only if they are in `learner.code_reads`.
 CACHES = {"HF_HUB_CACHE": "~/.cache/huggingface/hub", "TORCH_HOME": "~/.cache/torch"}
+SEARCH_PATHS = ("PYTHONPATH", "LD_LIBRARY_PATH", "PATH")
 
 
 def takes_offers(command: str) -> bool:
@@ -42,6 +44,18 @@ def takes_offers(command: str) -> bool:
 def can_be_confined(command: str) -> bool:
     """Whether a command starts Python itself. A launcher such as torchrun needs the network."""
     return shell.is_python(_words(command)[0])
+
+
+def search_paths() -> dict[str, str]:
+    """Return a confined script's search paths: the daemon's, without their relative entries.
+
+    These mean the working folder. So does the empty entry that `X=$X:/code` leaves behind."""
+    variables = {**os.environ, **script_path_variables()}
+    return {
+        name: os.pathsep.join(filter(os.path.isabs, variables[name].split(os.pathsep)))
+        for name in SEARCH_PATHS
+        if name in variables
+    }
 
 
 def _words(command: str) -> list[str]:
@@ -76,8 +90,16 @@ class OfferedCommand:
             return cls(tuple(words), code_folder, own_folder, reach=None)
         working_folder = code_folder.with_name("work")
         paths += (str(Path(path).expanduser().absolute()) for path in config.learner.code_reads)
-        reach = Reach((*paths, str(code_folder)), (str(working_folder),), config.secrets)
+        secrets = tuple(map(os.path.abspath, config.secrets))  # the script starts in another folder
+        reach = Reach((*paths, str(code_folder)), (str(working_folder),), secrets)
         return cls(tuple(words), code_folder, working_folder, reach)
+
+    def readable_places(self) -> list[str]:
+        """List for the owner what a confined script can read, besides software and its own text."""
+        assert self.reach is not None
+        modules = filter(os.path.isabs, readable.search_path())
+        places = confinement.readable_places(self.reach, modules)
+        return [place for place in places if place != str(self.code_folder)]
 
     def write(self, offer: Offer) -> None:
         """Create the two folders, and let the script's have exactly these files. Raises OSError."""
@@ -93,7 +115,8 @@ class OfferedCommand:
 
     def confined(self, variables: dict[str, str]) -> list[str]:
         """Return the command that closes the sandbox, and then runs `words` in it. The script gets
-        these `variables`, and of the daemon's only those that it needs."""
+        these `variables`, which must have the `search_paths`, and of the daemon's only those that
+        it needs."""
         assert self.reach is not None
         caches = {
             name: os.environ.get(name) or os.path.expanduser(default)
@@ -101,7 +124,6 @@ class OfferedCommand:
         }
         environment = {
             **confinement.environment(self.reach),
-            **script_path_variables(),
             **caches,
             "HF_HUB_OFFLINE": "1",
             **variables,

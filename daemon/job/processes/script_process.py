@@ -27,7 +27,7 @@ from daemon.config.remembered import NO_SCRIPT_DIR
 from daemon.config.settings import Config
 from daemon.job.life import Activity, State, Status
 from daemon.job.offers.broker import Broker
-from daemon.job.offers.command import OfferedCommand, takes_offers
+from daemon.job.offers.command import OfferedCommand, search_paths, takes_offers
 from daemon.job.offers.files import BadOffer
 from daemon.job.posting.attachments import RETRY_S, Attachments
 from daemon.job.posting.board import JobBoard
@@ -298,6 +298,7 @@ class ScriptProcess:
         own_end, scripts_end = channels.private_pair()
         nursery.start_soon(broker.serve, own_end)
         with scripts_end:
+            variables |= search_paths()  # also for the program that closes the sandbox
             confined = command.confined(variables | {BROKER: str(scripts_end.fileno())})
             yield Launch(confined, folder, variables, (scripts_end.fileno(),))
 

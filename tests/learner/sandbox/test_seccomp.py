@@ -12,6 +12,7 @@ CALLS = (
     | seccomp.EXTENDED_ATTRIBUTES
     | seccomp.OTHER_PROCESSES
     | seccomp.KERNEL_SERVICES
+    | seccomp.PROCESS_GROUPS
     | seccomp.SCHEDULING
     | seccomp.RESOURCES
     | seccomp.SIGNALS
