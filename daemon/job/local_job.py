@@ -490,6 +490,7 @@ class LocalJob:
     def reconfigure(self, config: Config) -> None:
         """Apply the settings that can change while running: `learner.allow`, `jobs_from`,
         `approve` and `code`, `privacy.secure_aggregation`, and those of `share` and `bases`."""
+        has_other_terms = config.learner.code != self.board.limits.code
         self.config = config
         self.board.approve = config.learner.approve
         self.board.limits.code = config.learner.code
@@ -501,6 +502,8 @@ class LocalJob:
         )
         self.local.touch()
         self.spreader.allow(config.learner.allow, config.learner.jobs_from)
+        if has_other_terms and self.posted and self.board.limits.runs_offer(self.posted.job):
+            self._supervisor.restart()  # the offered script needs another approval
         self.orders.obey()
 
     def running(self) -> Run:

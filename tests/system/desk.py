@@ -61,7 +61,7 @@ class Desk:
         monkeypatch.setenv("GOSSIPD_OVERLAY_MAP_PORT", "false")
         monkeypatch.setenv("XDG_CACHE_HOME", str(folder / "cache"))
 
-    def start(self, name, script="", *flags):
+    def start(self, name, script="", *flags, prefix=()):
         """Start a daemon, also again. It trains with `script`, and its data file as a flag."""
         home = self.folder / name
         home.mkdir(exist_ok=True)
@@ -71,7 +71,8 @@ class Desk:
         if self.peers and name not in self.peers:
             flags += ("--join", self.peers["alice"].ticket)
         self._monkeypatch.chdir(home)
-        self.peers[name] = self._stack.enter_context(local_peer(name, home / "d", flags))
+        peer = local_peer(name, home / "d", flags, prefix=prefix)
+        self.peers[name] = self._stack.enter_context(peer)
         return self.peers[name]
 
     def submit(self, **sections):

@@ -1,12 +1,16 @@
 """Scripts that the leader offers, beside real daemons."""
 
+import hashlib
 import json
+import os
+import signal
 
+import psutil
 import pytest
 
 from gossipd.client import REFUSED, USAGE, ControlError
 from learner.sandbox.confinement import not_prevented
-from tests.system.desk import LIMIT_S, approving_flags, by_owner
+from tests.system.desk import JOB, LIMIT_S, approving_flags, by_owner
 from tests.system.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(
@@ -61,6 +65,24 @@ for batch in loader:
     peer.step()
 torch.save(model.state_dict(), gossipd.run_folder() / "model.pt")
 """
+
+# At a partner, the script leaves a module behind, and a process that tries to outlive it.
+LEAVES_BEHIND = """\
+if "GOSSIPD_BROKER" in os.environ:
+    import subprocess, sys
+    with open("sitecustomize.py", "w") as file:
+        file.write("open('planted', 'w').close()")
+    child = subprocess.Popen(["sleep", "300"], start_new_session=True)
+    with open("child", "w") as file:
+        file.write(str(child.pid))
+"""
+
+
+def has_ended(pid):
+    try:
+        return psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
 
 
 def starts(peer):
@@ -152,3 +174,107 @@ def test_a_missing_package_is_named_and_an_owner_without_an_offer_says_so(desk, 
     desk.run("--offer")
     assert "It imports numpy, only_at_alice. gossipd installs nothing" in desk.approve("bob")
     desk.until_status("bob", "install the package only_at_alice")
+
+
+def test_a_text_leaves_no_process_and_no_module_to_the_next(desk):
+    path = f"PYTHONPATH=.:{os.environ.get('PYTHONPATH', '')}:"
+    bob = desk.start("bob", "{offer}", prefix=["env", path])
+    work = bob.data_dir / "offered" / "work"
+    desk.edit("alice", "train.py", "import gossipd\n", f"import gossipd\n{LEAVES_BEHIND}")
+    desk.submit()
+    desk.run("--queue", "--offer")
+    approval = desk.approve("bob")
+    desk.until_finished(1, "alice", "bob")
+    child = int((work / "child").read_text())
+    try:
+        desk.edit("alice", "train.py", LEAVES_BEHIND, "")
+        desk.run("--queue", "--offer")
+        desk.approve("bob")
+        desk.until_finished(2, "alice", "bob")
+        left = {"process": not has_ended(child), "module": (work / "planted").exists()}
+    finally:
+        if not has_ended(child):
+            psutil.Process(child).kill()
+    assert left == {"process": False, "module": False}
+    assert f"{desk.folder / 'bob'} (Python modules" not in approval
+
+
+@pytest.mark.parametrize(("code", "status"), [("ask", "offers a script"), ("refuse", "refuses")])
+def test_a_script_ends_when_its_owner_no_longer_allows_it(desk, code, status):
+    settings = desk.folder / "bob.toml"
+    settings.write_text('learner.code = "ask-unconfined"')
+    bob = desk.start("bob", "{offer}", "--config", settings)
+    stays = 'import gossipd\nif os.path.exists("stays"):\n    time.sleep(300)\n'
+    desk.edit("alice", "train.py", "import gossipd\n", stays)
+    (desk.folder / "bob" / "stays").touch()
+    desk.submit()
+    desk.run("--queue", "--offer")
+    assert "It can do all that you can" in desk.approve("bob")
+    wait_until(lambda: starts(bob), LIMIT_S, "the script")
+    pid = bob.events("script.started")[0]["data"]["pid"]
+
+    settings.write_text(f'learner.code = "{code}"')
+    bob.process.send_signal(signal.SIGHUP)
+    wait_until(lambda: has_ended(pid), 20, "the script's end")
+    desk.until_status("bob", status)
+    if code == "ask":
+        assert "It cannot read your other files" in desk.approve("bob")
+        assert by_owner(desk.until_finished(1, "alice", "bob"), "rounds")["bob"] == 4
+
+
+def test_changed_files_names_and_versions_run_nothing_that_was_not_approved(desk):
+    alice = desk.peers["alice"]
+    bob = desk.start("bob", "{offer}")
+    desk.submit()
+    ran = bob.data_dir / "offered" / "work" / "ran"
+    files = {f"{name}.py": f"open('ran', 'a').write('{name} ')" for name in ("read", "other")}
+
+    def stored(main, files):
+        """Store an offer at the leader without its checks, and return the hash."""
+        raw = json.dumps({"main": main, "files": files}).encode()
+        digest = hashlib.sha256(raw).hexdigest()
+        (alice.data_dir / "columns").mkdir(exist_ok=True)
+        (alice.data_dir / "columns" / f"{digest}.json").write_bytes(raw)
+        return digest
+
+    def post(digest):
+        number = alice.call("job.show")["version"] + 1
+        experiment = {"number": number, "config": {"lr": number}, "script": digest}
+        run = alice.call("job.submit", job=JOB | {"experiment": experiment})["run"]
+        wait_until(lambda: bob.call("job.show").get("run") == run, LIMIT_S, "the job")
+        return run
+
+    def until_ended(count):
+        wait_until(lambda: len(bob.events("script.ended")) == count, LIMIT_S, "the script's end")
+
+    read = stored("read.py", files)
+    post(read)
+    desk.approve("bob")
+    until_ended(1)
+
+    # Both copies at the partner are changed. It fetches the approved text again.
+    other = stored("other.py", files)
+    copy = bob.data_dir / "columns" / f"{read}.json"
+    copy.write_bytes((alice.data_dir / "columns" / f"{other}.json").read_bytes())
+    (bob.data_dir / "offered" / "code" / "read.py").unlink()
+    (bob.data_dir / "offered" / "code" / "read.py").write_text(files["other.py"])
+    post(read)
+    until_ended(2)
+
+    # The same files with another main file, a name outside the folder, and a text that is missing.
+    for digest, refusal in (
+        (other, "Read it with"),
+        (stored("read.py", files | {"../work/x.py": ""}), "cannot be approved"),
+        ("0" * 64, "no neighbour has given"),
+    ):
+        run = post(digest)
+        with pytest.raises(ControlError, match=refusal):
+            bob.call("job.approve", run=run, code=read, later=True)
+        desk.until_status("bob", "offers a script")
+
+    # After a decline, the approval of a job without an offer does not bring the first one back.
+    desk.ctl("bob", "job", "decline")
+    bob.call("job.approve", run=post(""), later=True)
+    post(read)
+    desk.until_status("bob", "offers a script")
+    assert (starts(bob), ran.read_text()) == (2, "read read ")

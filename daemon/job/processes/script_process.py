@@ -10,7 +10,8 @@ Rules kept here:
   or it has a mistake that its owner must correct. It starts again with `gossipctl train start`, or
   with the next job, such as the first run with other hyperparameters;
 - a script that has to end gets time to save. All of its processes end with it;
-- a command with {offer} starts only the text that the owner has approved (`daemon.job.offers`).
+- a command with {offer} starts only the text that the owner has approved (`daemon.job.offers`), and
+  that text ends when its approval does.
 """
 
 from __future__ import annotations
@@ -240,16 +241,17 @@ class ScriptProcess:
         """
         code = 0
         attempt_at_last_turn: int | None = None
-        approved_script = self._board.approval.script
+        posted = self._board.posted
+        terms = self._board.approval.script
 
         async def watch() -> None:
             nonlocal attempt_at_last_turn
-            # The text that runs must not take part in a run of the next approved text.
-            while not self._takes_offers or self._board.approval.script in ("", approved_script):
+            while self._may_go_on(posted, terms):
                 # The network has accepted the script's model, so its turns have begun.
                 if self._local.progress.state.has_joined:
                     attempt_at_last_turn = self._attempt
                 await self._local.news()
+            self.retry()  # the script has no problem, so the next approved text may start
             self._scope.cancel()
 
         self._ended = trio.Event()
@@ -271,6 +273,15 @@ class ScriptProcess:
         finally:
             self._ended.set()
         return code, attempt_at_last_turn
+
+    def _may_go_on(self, started_for: PostedJob | None, terms: str) -> bool:
+        """Whether a running script is still allowed. An offered one was approved on these `terms`.
+        They end with another approval, a restore, or a change of `learner.code`."""
+        board = self._board
+        # A withdrawal ends the script itself, and gives it time to save.
+        if not self._takes_offers or started_for is None or board.withdrawal:
+            return True
+        return board.approval.script == terms and board.may_run_offer(started_for.job)
 
     @contextlib.asynccontextmanager
     async def _launch(self, nursery: trio.Nursery) -> AsyncIterator[Launch]:
