@@ -4,7 +4,7 @@ An error can quote a record. So by default the others learn only that the script
 
 Rules kept here:
 - a text leaves only if its owner has confirmed it, or has allowed all later ones after reading one;
-- that allowance is for one leader. It ends with a withdrawal or a restore, and covers no run with
+- that allowance ends with another leader, a withdrawal or a restore. It covers no run with
   differential privacy or secure aggregation, and only one error of a run;
 - the text is encrypted for the leader, because other members pass its notice on.
 """
@@ -70,6 +70,8 @@ class ScriptErrors:
         leader = self.leader if is_allowed else ""
         self._local.store.put({ALLOWED_KEY: leader}, durable=True)
         self._allowed_for = leader
+        if not is_allowed:
+            self._local.timeline.mark()  # so that no snapshot brings the allowance back unnoticed
 
     def send(self, error: ScriptError) -> None:
         """Send an error to the `leader`."""
@@ -98,7 +100,7 @@ class ScriptErrors:
         seen_version = -1
         seen_error = None
         while True:
-            if self._board.withdrawal and self._allowed_for:
+            if self._allowed_for and self._has_allowance_ended():
                 self._allowed_for = ""
                 self._local.remember({ALLOWED_KEY: ""})
             if (error := self._script.error) is not seen_error:
@@ -109,6 +111,11 @@ class ScriptErrors:
                 seen_version = version
                 self._store_new_ones()
             await self._local.news()
+
+    def _has_allowance_ended(self) -> bool:
+        board = self._board
+        has_other_leader = board.posted is not None and self.leader != self._allowed_for
+        return has_other_leader or bool(board.withdrawal) or board.is_restored
 
     def _may_send_unasked(self, error: ScriptError) -> bool:
         is_first_of_run = self.sent is None or self.sent.run != error.run
