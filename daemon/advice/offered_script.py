@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from gossipd.api.approval import OfferedFiles, OfferedScript
 
 CONTEXT_LINES = 3
+SCREEN_LINES = 100  # the beginning of a longer text may have left the terminal
 RISK = (
     "The leader's script would run on your machine and read your data. It could hide them in its"
     " weights and metrics, which others get. Differential privacy does not prevent that."
@@ -35,7 +36,15 @@ def whole_text(offered: OfferedFiles) -> list[str]:
 def text_to_read(offered: OfferedFiles, before: OfferedFiles | None) -> list[str]:
     """Return the lines that show an offer, or only its changes since the approved one."""
     if before is None or before == offered:
-        return whole_text(offered)
+        lines = whole_text(offered)
+    else:
+        lines = _changed_files(offered, before)
+    if len(lines) > SCREEN_LINES:
+        lines += [f"These were {len(lines):,} lines. Read them all: gossipctl job code", ""]
+    return lines
+
+
+def _changed_files(offered: OfferedFiles, before: OfferedFiles) -> list[str]:
     lines = ["Changes since the script that you approved (+ and -); all of it: gossipctl job code"]
     lines.append("")
     if before["main"] != offered["main"]:

@@ -34,6 +34,9 @@ def test_a_name_can_mean_only_one_python_file_in_the_folder(name):
         "# harmless\rrun()",
         "\x1b[2K",
         "#\x0crun()",
+        "uploads\ufe0f = False",
+        "uploads\u3164 = False",
+        "run('a\U000e0101\U000e0102')",
     ],
 )
 def test_a_text_is_what_its_reader_sees(text):
@@ -97,3 +100,12 @@ def test_the_changes_show_another_main_file_and_new_and_removed_files():
 def test_a_changed_line_that_looks_like_the_heading_of_a_diff_is_shown():
     lines = text_to_read(table(**{"train.py": "++ run()"}), table(**{"train.py": "-- x"}))
     assert {"- -- x", "+ ++ run()"} <= set(lines)
+
+
+def test_an_emoji_is_no_invisible_character():
+    assert checked_offer(table(**{"helper.py": "print('\u26a0\ufe0f')"}))
+
+
+def test_the_reader_learns_of_lines_that_have_left_the_terminal():
+    lines = text_to_read(table(**{"train.py": "run()" + "\n" * 5000 + "pass"}), None)
+    assert lines[-2] == "These were 5,004 lines. Read them all: gossipctl job code"
