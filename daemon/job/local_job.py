@@ -115,7 +115,9 @@ class LocalJob:
         # Keeps a resubmitted copy of the job from overtaking a newer job.
         self._submitting = trio.Lock()
         # How the job, its attachments (column descriptions and code) and the orders get here.
-        self.attachments = Attachments(local, config.data_dir, download_locks)
+        self.attachments = Attachments(
+            local, config.data_dir, download_locks, needed=self._needed_offers
+        )
         self.notices = Notices(local, self.id)
         authors = Authors(config.learner.jobs_from, local.overlay, self.id)
         self.authors = authors
@@ -310,6 +312,11 @@ class LocalJob:
 
     def _offered_script(self) -> str:
         return "" if self.posted is None else self.posted.job.experiment.script
+
+    def _needed_offers(self) -> set[str]:
+        """The leader may have the only copy of the scripts that its job and its queue offer."""
+        queued = {entry.start.get("offer", "") for entry in self.queue.entries.open}
+        return {self._offered_script(), *queued}
 
     def _trained_job(self) -> Job | None:
         is_trained = self.is_trained and not self.is_removed

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -32,7 +32,7 @@ from overlay.wire.messages import Offer, Want
 
 STREAM = "columns"  # the name under which peers request any attachment, also code
 MAX_BYTES = 1 << 23  # 8 MiB; a larger attachment is not fetched
-MAX_KEPT = 20  # files; overflow rule: the oldest is deleted
+MAX_KEPT = 20  # files; overflow rule: the oldest is deleted, unless it is still needed
 RETRY_S = 5.0
 SILENT_S = 60.0  # a neighbour that sends nothing of an attachment for this long is given up
 
@@ -44,7 +44,16 @@ All jobs of a peer share the locks, because they share its links."""
 class Attachments:
     """The attachments that are stored in a data directory."""
 
-    def __init__(self, local: LocalPeer, data_dir: Path, locks: DownloadLocks) -> None:
+    def __init__(
+        self,
+        local: LocalPeer,
+        data_dir: Path,
+        locks: DownloadLocks,
+        *,
+        needed: Callable[[], Container[str]] = tuple,
+    ) -> None:
+        """`needed` returns the hashes of those that must stay. Any thread may call it."""
+        self._needed = needed
         self._local = local
         self._folder = data_dir / "columns"  # also holds code
         self._locks = locks
@@ -215,8 +224,10 @@ class Attachments:
         self._folder.mkdir(parents=True, exist_ok=True)
         write_whole(self._folder / f"{digest}.json", raw, sync="nothing")  # reads check the hash
         newest_last = sorted(self._folder.glob("*.json"), key=lambda path: path.stat().st_mtime)
+        needed = self._needed()
         for path in newest_last[:-MAX_KEPT]:
-            remove(path)
+            if path.stem not in needed:
+                remove(path)
 
 
 def _is_too_long(job: Job) -> bool:
