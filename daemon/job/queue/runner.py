@@ -5,8 +5,9 @@ Rules kept here:
 - if its script ends because training or the daemon was stopped, the entry starts again later. The
   script then continues its run;
 - any other end is a failure, and the next entry begins;
-- a run that stands still because scripts fail at other members gives way to the next entry after
-  GIVE_UP_S. One that waits for an approval, or for a member that is away, goes on waiting.
+- a run that stands still because scripts fail, crash or are not offered at other members gives way
+  to the next entry, once it has waited GIVE_UP_S longer than it has trained. One that waits for an
+  approval, or for a member that is away, goes on waiting.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ from learner.job import reasons
 POLL_S = 1.0  # no event says that another script has left its learner
 END_S = 60.0  # how long a run may take to end after its script
 GIVE_UP_S = 600.0
-FAILURES = (reasons.FAILED, reasons.NO_PACKAGE)
+FAILURES = (reasons.FAILED, reasons.NO_PACKAGE, reasons.NO_OFFER)
 OTHER_SCRIPT = "another script runs at this peer"
 NOT_ATTACHED = "its script has ended without calling gossipd.attach"
 LEFT_EARLY = "its script has ended before its run"
@@ -164,22 +165,27 @@ class QueueRunner:
         self._was_halted = True
 
     async def _give_up_if_stuck(self, entry: Entry) -> None:
-        since = trio.current_time()
-        while trio.current_time() < since + GIVE_UP_S or len(self.entries.open) < 2:
+        # A script that keeps crashing is back for a round now and then. So the time in which the
+        # run goes on is subtracted, and does not reset the count.
+        stuck_s = 0.0
+        failing: set[str] = set()
+        while not (failing and stuck_s >= GIVE_UP_S and len(self.entries.open) > 1):
             await trio.sleep(POLL_S)
-            if not self._failing_members():
-                since = trio.current_time()
-        names = self._local.names_of(self._failing_members())
+            failing = self._failing_members()
+            stuck_s = stuck_s + POLL_S if failing else max(0.0, stuck_s - POLL_S)
+        names = self._local.names_of(failing)
         self._end(entry, "failed", f"its run could not go on, because training fails at {names}")
 
     def _failing_members(self) -> set[str]:
-        """Return the live members whose scripts have failed, if the run waits for members."""
+        """Return the live members that the run waits for, whose scripts have failed or crashed."""
         progress = self._local.progress
-        if progress.state is not State.WAITING:
-            return set()
         codes = self._notices.read(REASON, progress.run)
-        is_live = self._local.overlay.members.is_live
-        return {peer for peer, code in codes.items() if code in FAILURES and is_live(peer)}
+        failed = {peer for peer, code in codes.items() if code in FAILURES}
+        crashed = {
+            peer for peer in self._expected.have_attached() if codes.get(peer) == reasons.NO_SCRIPT
+        }
+        failing = set(filter(self._local.overlay.members.is_live, failed | crashed))
+        return failing if progress.state is State.WAITING else failing & {*progress.waits.awaited}
 
     def _end(self, entry: Entry, ending: Ending, reason: str = "") -> None:
         if entry.ending is not None:  # it was cancelled just now

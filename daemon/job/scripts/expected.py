@@ -74,13 +74,17 @@ class ExpectedScript:
             self._script_run = run
             self._local.touch()
 
+    def have_attached(self) -> set[str]:
+        """Return the members whose scripts have found the current run."""
+        text = ATTACHED + self._local.progress.run
+        return {peer for peer, told in self._notices.read(SCRIPT).items() if told == text}
+
     def is_trained_elsewhere(self) -> bool:
         """Whether the script of another live member is in the current run."""
         local = self._local
         run = local.progress.run
-        texts = self._notices.read(SCRIPT)
         others = local.trainers.live_others() - local.members.left_out
-        if any(texts.get(peer) == ATTACHED + run for peer in others):
+        if others & self.have_attached():
             return True
         # A large network has no such notices (see `_text`), so also look at the neighbours' states.
         states = local.view.states().values()

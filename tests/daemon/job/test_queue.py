@@ -52,29 +52,69 @@ def test_only_the_last_ended_entries_stay_with_their_folders(tmp_path, monkeypat
     assert not (tmp_path / "queue" / "1").exists()
 
 
-@pytest.mark.parametrize(
-    ("code", "count", "ending"),
-    [(reasons.FAILED, 2, "failed"), (reasons.FAILED, 1, None), (reasons.APPROVAL, 2, None)],
-)
-async def test_a_run_gives_way_to_the_next_only_if_it_fails_at_others(
-    tmp_path, clock, code, count, ending
-):
+def runner_beside_bob(folder, code, *, has_attached=False):
+    """Return a leader's runner whose run waits, and the reasons of the other members."""
     store = Store()
+    codes = {"bob": code}
+    progress = SimpleNamespace(state=State.WAITING, run="1-a")
     local = SimpleNamespace(
         store=store,
         remember=store.put,
         report=lambda kind, data: None,
         names_of=", ".join,
-        progress=SimpleNamespace(state=State.WAITING, run="1-a"),
+        progress=progress,
         overlay=SimpleNamespace(members=SimpleNamespace(is_live=lambda peer: True)),
     )
-    notices = SimpleNamespace(read=lambda topic, run: {"bob": code})
-    config = SimpleNamespace(data_dir=tmp_path)
+    notices = SimpleNamespace(read=lambda topic, run: codes)
+    expected = SimpleNamespace(have_attached=lambda: {"bob"} if has_attached else set())
+    config = SimpleNamespace(data_dir=folder)
     queue = runner.QueueRunner(
-        local, config, None, notices, None, None, why_halted=str, has_script=None
+        local, config, None, notices, None, expected, why_halted=str, has_script=None
     )
+    return queue, codes
+
+
+@pytest.mark.parametrize(
+    ("code", "count", "ending"),
+    [
+        (reasons.FAILED, 2, "failed"),
+        (reasons.NO_OFFER, 2, "failed"),
+        (reasons.FAILED, 1, None),
+        (reasons.APPROVAL, 2, None),
+        (reasons.NO_SCRIPT, 2, None),
+    ],
+)
+async def test_a_run_gives_way_to_the_next_only_if_it_fails_at_others(
+    tmp_path, clock, code, count, ending
+):
+    queue, _ = runner_beside_bob(tmp_path, code)
     first, *_ = [add(queue.entries) for _ in range(count)]
     with trio.move_on_after(1.1 * runner.GIVE_UP_S):
         await queue._give_up_if_stuck(first)
     assert trio.current_time() >= runner.GIVE_UP_S
     assert first.ending == ending
+
+
+@pytest.mark.parametrize(("trains_s", "ending"), [(5, "failed"), (100, None)])
+async def test_a_script_that_keeps_crashing_ends_an_entry_unless_it_mostly_trains(
+    tmp_path, clock, trains_s, ending
+):
+    queue, codes = runner_beside_bob(tmp_path, "", has_attached=True)
+    first, _ = add(queue.entries), add(queue.entries)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(queue._give_up_if_stuck, first)
+        while trio.current_time() < 3 * runner.GIVE_UP_S:
+            codes["bob"] = reasons.NO_SCRIPT
+            await trio.sleep(60)
+            codes["bob"] = ""
+            await trio.sleep(trains_s)
+        nursery.cancel_scope.cancel()
+    assert first.ending == ending
+
+
+@pytest.mark.parametrize(("awaited", "failing"), [("bob", {"bob"}), ("carol", set())])
+def test_a_round_that_waits_for_a_slow_member_is_not_stuck(tmp_path, awaited, failing):
+    queue, _ = runner_beside_bob(tmp_path, reasons.FAILED)
+    queue._local.progress.state = State.TRAINING
+    queue._local.progress.waits = SimpleNamespace(awaited=(awaited,))
+    assert queue._failing_members() == failing
