@@ -128,7 +128,7 @@ async def delete(
     """Permanently delete the checkpoints of runs; if one of them is refused, delete none.
     Their personal tensors, and a pretrained model that nothing else needs, are deleted with them.
     Metrics stay."""
-    ids = [await run_id(job, word) for word in runs]
+    ids = [version for word in runs for version in await _saved_versions(job, word)]
     chosen = {run: await StoredRuns(job).named(run) for run in ids}
     if old:
         chosen |= {saved.run: saved for saved in await _old_runs(job)}
@@ -158,6 +158,16 @@ async def _rows_and_names(job: LocalJob) -> dict[str, tuple[int, str]]:
     """Return the row number and the name that job.runs shows for each version of the job."""
     store = job.local.store
     return await store.in_thread(names_by_version, store) if has_table(job) else {}
+
+
+async def _saved_versions(job: LocalJob, word: str) -> list[str]:
+    """Return the ids that a word stands for. A number or a name means all versions of its run that
+    have checkpoints. Raises RpcError."""
+    last = await run_id(job, word)
+    if last == word or last not in (rows := await _rows_and_names(job)):
+        return [last]
+    saved = [saved.run for saved in await StoredRuns(job).all()]
+    return [version for version in saved if rows.get(version) == rows[last]] or [last]
 
 
 async def _old_runs(job: LocalJob) -> list[SavedRun]:
