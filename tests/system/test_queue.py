@@ -1,9 +1,14 @@
 """The leader's queue of experiments, beside real daemons."""
 
+import http.client
+import json
 import sys
+from contextlib import closing
+from urllib.parse import urlsplit
 
 import pytest
 
+from daemon.job.posting.attachments import MAX_KEPT
 from gossipd.client import REFUSED, ControlError
 from tests.system.desk import LIMIT_S
 from tests.system.waiting import wait_until
@@ -67,3 +72,65 @@ def test_only_the_leader_queues_and_only_a_script(desk):
         bob.call("queue.add", command=[sys.executable, "train.py"], folder=folder)
     with pytest.raises(ControlError, match="must name the script"):
         desk.peers["alice"].call("queue.add", command=["true"], folder=folder)
+
+
+def test_no_token_starts_a_program_offers_a_file_or_reads_a_command(desk):
+    desk.peers["alice"].end()
+    alice = desk.start("alice", "", "--control-tcp", "127.0.0.1:0")
+    address = urlsplit(alice.call("node.info")["control"][-1]).netloc
+    token = alice.call("token.issue", name="ann")["token"]
+    headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
+
+    def with_token(method, **params):
+        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        with closing(http.client.HTTPConnection(address, timeout=LIMIT_S)) as connection:
+            connection.request("POST", "/rpc", body, headers)
+            return json.load(connection.getresponse())
+
+    desk.submit(training=ALONE)
+    assert "result" in with_token("job.pause")
+    folder = desk.folder / "alice"
+    entry = {"command": [sys.executable, "train.py", "--password=Ann"], "folder": str(folder)}
+    offer = with_token("script.prepare", offer=str(folder / "train.py"))
+    for answer in (with_token("queue.add", **entry), offer):
+        assert answer["error"]["data"]["kind"] == "not_allowed"
+    assert desk.queue() == []
+    assert not list(alice.data_dir.glob("columns/*"))
+
+    alice.call("queue.add", **entry)
+    assert with_token("queue.list")["result"]["entries"][0]["command"] == ["train.py"]
+
+
+def test_the_offers_of_a_long_queue_stay_until_their_runs(desk):
+    alice = desk.peers["alice"]
+    desk.submit(training=ALONE)
+    alice.call("job.pause")
+    folder = desk.folder / "alice"
+    for number in range(MAX_KEPT + 2):
+        (folder / "edit.py").write_text(f"number = {number}")
+        alice.call("queue.add", command=[sys.executable, "edit.py"], folder=str(folder), offer=True)
+    stored = {file.stem for file in alice.data_dir.glob("columns/*")}
+    assert stored == {entry["start"]["offer"] for entry in desk.queue()}
+
+
+def test_a_runs_number_deletes_all_of_its_versions(desk):
+    alice = desk.peers["alice"]
+    desk.submit(training=ALONE)
+    desk.run("--queue", *SLOW)
+    desk.until_round(2)
+    desk.ctl("alice", "job", "queue", "--cancel", "1")
+    for flags in (("--set", "lr=0.25"), SLOW, ("--set", "lr=0.5")):
+        desk.run("--queue", *flags)
+    desk.until_queue_ends()
+    versions = desk.runs()[1]["versions"]
+    assert len(versions) == 2
+    assert sorted(alice.call("model.delete", runs=["1"])["deleted"]) == versions
+
+
+def test_null_replaces_a_text_with_none(desk):
+    desk.edit("alice", "train.py", "pause_s=0.0", 'pause_s=0.0, schedule="cosine"')
+    desk.submit(training=ALONE)
+    command = [sys.executable, "train.py", "--data", "data.txt"]
+    folder = str(desk.folder / "alice")
+    desk.peers["alice"].call("queue.add", command=command, folder=folder, values={"schedule": None})
+    assert desk.until_finished(1)["config"]["schedule"] is None

@@ -88,9 +88,9 @@ async def add(
     return _described(job, entry)
 
 
-def _as_typed(value: Any) -> str:
-    """Write a value as it would follow --set."""
-    return value if isinstance(value, str) else json.dumps(value)
+def _as_typed(value: Any) -> str | None:
+    """Write a value as it would follow --set. None stays: a text's default would read "null"."""
+    return value if isinstance(value, str | None) else json.dumps(value)
 
 
 @method("queue.list", read_only=True, without_daemon=WithoutDaemon.READS)

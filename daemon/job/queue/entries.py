@@ -35,7 +35,7 @@ class Entry(msgspec.Struct, kw_only=True):
     script: str  # the word of the command that is the script's file
     digest: str = ""  # of its code when it was added
     main: str = ""  # the script's name in the copy
-    values: dict[str, str] = {}  # as with --set
+    values: dict[str, str | None] = {}  # as with --set
     start: dict[str, Any] = {}  # as from script.prepare
     is_fresh: bool = False
     # With `is_fresh`: the job's version at the first start, so that a second start continues.

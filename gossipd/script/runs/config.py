@@ -156,12 +156,11 @@ def fresh_after() -> int | None:
     return int(text) if text.isdecimal() else None
 
 
-def set_texts() -> dict[str, str]:
+def set_texts() -> dict[str, str | None]:
     """Return the values of `gossipd run --set KEY=VALUE` by key, still as texts. Raises Refused."""
     try:
-        return {
-            str(key): str(text) for key, text in json.loads(os.environ.get(SET) or "{}").items()
-        }
+        texts = json.loads(os.environ.get(SET) or "{}")
+        return {str(key): None if text is None else str(text) for key, text in texts.items()}
     except (ValueError, AttributeError):
         raise Refused(f"{SET} is for gossipd run; unset it, and write --set KEY=VALUE") from None
 
@@ -226,11 +225,11 @@ def _values_from_flags(declared: Config) -> Config:
     return values
 
 
-def _from_text(text: str, default: Value) -> Value:
+def _from_text(text: str | None, default: Value) -> Value:
     """Read the value of a flag like `default`. A list is JSON, or has commas between its items.
 
     Raises KeyError or ValueError."""
-    if isinstance(default, str):
+    if text is None or isinstance(default, str):  # only `queue.add` gives None
         return text
     if text in NONE_TEXTS:
         return None
