@@ -11,6 +11,7 @@ a file (`daemon.job.scripts.code_check`).
 from __future__ import annotations
 
 import ast
+import codecs
 import functools
 import hashlib
 import sys
@@ -33,12 +34,14 @@ class ScriptCode:
 
     @property
     def digest(self) -> str:
-        """The SHA-256 of all files. It ignores the script's own name, and Windows' line ends."""
+        """The SHA-256 of all files. It ignores the script's own name, and Windows' line ends and
+        byte order marks, which an offer drops."""
         digest = hashlib.sha256()
         named = {"" if name == self.main else name: data for name, data in self.files.items()}
         for name, data in sorted(named.items()):
             digest.update(f"{name!a}\n".encode())
-            digest.update(hashlib.sha256(data.replace(b"\r\n", b"\n")).digest())
+            plain = data.removeprefix(codecs.BOM_UTF8).replace(b"\r\n", b"\n")
+            digest.update(hashlib.sha256(plain).digest())
         return digest.hexdigest()
 
 

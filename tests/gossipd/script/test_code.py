@@ -40,6 +40,7 @@ def test_a_module_of_a_package_imports_from_the_folder_above(tmp_path):
     [
         ({"mine.py": "import a\n", "a.py": "x = 1\n"}, True),
         ({"train.py": "import a\r\n", "a.py": "x = 1\r\n", "b.py": ""}, True),
+        ({"train.py": "\ufeffimport a\n", "a.py": "x = 1\n"}, True),
         ({"train.py": "import a\n", "a.py": "x = 2\n"}, False),
         ({"train.py": "import a\n", "a/__init__.py": "x = 1\n"}, False),
         ({"train.py": "import a\n"}, False),
