@@ -26,6 +26,7 @@ MAIN_METRICS = ("auroc", "r2", "c_index")
 # model.
 PROGRESS = ("epoch", "grad_norm", "learning_rate", "num_tokens", "num_input_tokens_seen")
 MAX_METRICS = 4  # columns in the table of runs
+MAX_WIDTH = 120  # characters; further columns go into another table below
 WARNING_SIGN = "*"  # after the state of a run that has warnings
 EARLIER = "~"  # before a metric whose value is from an earlier round than the last
 EARLIER_NOTE = f"{EARLIER} the script has not reported this metric for the last round"
@@ -34,6 +35,8 @@ OTHER_CODE_NOTE = "OTHER CODE names the owners whose scripts differ from the lea
 CODE_DIGITS = 6
 MAX_NOTES = 5  # the most notes on incomplete runs
 MAX_NAMES = 5  # the most names of owners in a cell
+
+Columns = list[tuple[str, Sequence[Any]]]  # each with its title, and a cell for each run
 
 
 def run_table(runs: Sequence[DescribedRun]) -> str:
@@ -51,7 +54,7 @@ def run_table(runs: Sequence[DescribedRun]) -> str:
 
 def _table(runs: Sequence[DescribedRun]) -> str:
     """Format the table, without the columns that would tell nothing."""
-    columns: list[tuple[str, Sequence[Any]]] = [("RUN", [run["row"] for run in runs])]
+    columns: Columns = [("RUN", [run["row"] for run in runs])]
     experiments = [run["experiment"] for run in runs]
     # Experiments are worth a column only if there are several, and one has several runs.
     if 1 < len(set(experiments)) < len(runs):
@@ -74,25 +77,41 @@ def _table(runs: Sequence[DescribedRun]) -> str:
     columns.append(("TIME", [moment(run["at"]) if run["at"] else None for run in runs]))
     # This peer's own scores.
     titles = {title for title, _ in columns}
+    scores: Columns = []
     for name in _shown_metrics(runs):
         title = f"final {name}" if name in titles else name  # a key of the config has this name
-        columns.append((title, [_metric(run, name) for run in runs]))
+        scores.append((title, [_metric(run, name) for run in runs]))
+    means: Columns = []
     if any(run.get("mean_metrics") for run in runs):
-        columns.append(("MEAN OF", [_scoring_owners(run) for run in runs]))
+        means.append(("MEAN OF", [_scoring_owners(run) for run in runs]))
     averaged = {name: None for run in runs for name in run.get("mean_metrics", ())}
     for name in result_names(averaged)[:MAX_METRICS]:
-        means = [number(run.get("mean_metrics", {}).get(name)) for run in runs]
-        columns.append((f"mean {name}", means))
-    columns += _best_columns([run.get("best") for run in runs])
+        cells = [number(run.get("mean_metrics", {}).get(name)) for run in runs]
+        means.append((f"mean {name}", cells))
+    return _stacked(columns, scores, means, _best_columns([run.get("best") for run in runs]))
+
+
+def _stacked(first: Columns, *groups: Columns) -> str:
+    """Format groups of columns side by side. A group that would make the lines too long begins
+    another table, which repeats the runs' numbers."""
+    tables = [first]
+    for group in filter(None, groups):
+        if max(map(len, _formatted(tables[-1] + group).splitlines())) > MAX_WIDTH:
+            tables.append(first[:1])
+        tables[-1] = tables[-1] + group
+    return "\n\n".join(map(_formatted, tables))
+
+
+def _formatted(columns: Columns) -> str:
     cells = list(zip(*(values for _, values in columns), strict=True))
     return table([title for title, _ in columns], cells)
 
 
-def _best_columns(models: Sequence[RunBest | None]) -> list[tuple[str, Sequence[Any]]]:
+def _best_columns(models: Sequence[RunBest | None]) -> Columns:
     """Return the columns on the models that the owners have chosen; none if no run has one."""
     if not any(models):
         return []
-    columns: list[tuple[str, Sequence[Any]]] = [
+    columns: Columns = [
         ("BEST ROUND", [best and best["round"] for best in models]),
         ("CANDIDATES", [best and best["candidates"] for best in models]),
     ]

@@ -169,3 +169,24 @@ def test_a_trainers_logs_leave_the_table_narrow_and_its_titles_distinct():
         "RUN  learning_rate  rank  STATE     TIME  entropy  final rank  loss  train_loss"
     )
     assert lines[4] == "--json also has: mean_token_accuracy"
+
+
+def test_columns_that_do_not_fit_form_a_second_table():
+    scores = {"eval_accuracy": 0.5, "eval_loss": 1.5, "eval_perplexity": 4.5}
+    run = described(
+        1,
+        at=1e9,
+        metrics={**scores, "train_loss": 2.0},
+        owners=[{"name": name, "metrics": scores, "missing": ""} for name in ("ann", "bob")],
+        is_complete=True,
+        mean_metrics=scores,
+        best={"round": 4, "candidates": 6, "metric": "eval_loss", "score": 1.25},
+    )
+    lines = runs.runs({"runs": [run]}).splitlines()
+    assert lines[0].split()[-4:] == [*scores, "train_loss"]
+    assert [" ".join(line.split()) for line in lines[2:5]] == [
+        "",
+        "RUN MEAN OF mean eval_accuracy mean eval_loss mean eval_perplexity BEST ROUND CANDIDATES"
+        " best eval_loss",
+        "1 all 2 0.5 1.5 4.5 4 6 1.25",
+    ]
