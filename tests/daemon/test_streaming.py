@@ -69,11 +69,7 @@ def streams(owner):
 
 
 @pytest.mark.parametrize(
-    ("upload_s", "min_share"),
-    [
-        pytest.param(lines_of("abcd"), 0.9, marks=pytest.mark.gate),
-        (lines_of("abcd", d=3 * UPLOAD_S), 0.8),
-    ],
+    ("upload_s", "min_share"), [(lines_of("abcd"), 0.9), (lines_of("abcd", d=3 * UPLOAD_S), 0.8)]
 )
 async def test_the_automatic_plan_streams_and_rounds_keep_their_meaning(peers, upload_s, min_share):
     network = Network(upload_s, rounds=60)
