@@ -17,6 +17,7 @@ class Corrected:
     reason: str
 
 
+WITH_PLANS = ("623938d7", "b7cd5bc0", "4993cb2be")
 BEFORE_EDGES = ("0410fba", "10f101a")
 ASYNC = (
     "Async peers mixed their neighbours' newest models, with less weight for old ones, which moved"
@@ -48,6 +49,10 @@ BEFORE_REMAINDERS = (
     "10f101a", "0396abb", "f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7", "b7cd5bc0",
     "4993cb2be",
 )  # fmt: skip
+WITHOUT_PLAN = (
+    "A script's job file that named its algorithm or its local steps got no plan for slow lines."
+    " A stored job stays without one."
+)
 LEADER_ALONE = (
     "A script's job file without training.min_peers lowered it from 2 to 1, so the leader could"
     " finish before the others had joined. A stored job keeps its value."
@@ -123,6 +128,10 @@ CORRECTED: tuple[Corrected, ...] = (
     Corrected("jobs", "scaffold, *", ("b7cd5bc0",), SCALED_SCAFFOLD),
     Corrected("own code", "cautious scaffold, *", ("b7cd5bc0",), SCALED_SCAFFOLD),
     Corrected("jobs", "* docs/reference/training.md, block 0", ("4993cb2be",), LEADER_ALONE),
+    *(
+        Corrected("jobs", f"examples/{example}/*.toml", WITH_PLANS, WITHOUT_PLAN)
+        for example in ("fine_tuning", "language_model", "segmentation")
+    ),
     Corrected("jobs", "*/bandwidth.md, block 0", ("623938d7", "b7cd5bc0"), LEADER_ALONE),
     Corrected(
         "scripts",
