@@ -129,7 +129,7 @@ CORRECTED: tuple[Corrected, ...] = (
     Corrected("own code", "cautious scaffold, *", ("b7cd5bc0",), SCALED_SCAFFOLD),
     Corrected("jobs", "* docs/reference/training.md, block 0", ("4993cb2be",), LEADER_ALONE),
     *(
-        Corrected("jobs", f"examples/{example}/*.toml", WITH_PLANS, WITHOUT_PLAN)
+        Corrected("jobs", f"* examples/{example}/*.toml", WITH_PLANS, WITHOUT_PLAN)
         for example in ("fine_tuning", "language_model", "segmentation")
     ),
     Corrected("jobs", "*/bandwidth.md, block 0", ("623938d7", "b7cd5bc0"), LEADER_ALONE),
