@@ -16,8 +16,8 @@ from daemon.storage import audit
 from daemon.version import VERSION
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target
 from gossipd.script.processes.ranks import current_ranks
+from gossipd.script.runs import asking, run_length
 from gossipd.script.runs import finding as runs
-from gossipd.script.runs import run_length
 from gossipd.script.runs.config_values import FRESH
 from gossipd.script.transport.handshake import Hello
 from learner.job.defaults import as_submitted
@@ -45,6 +45,7 @@ def call(target, method, params=None):
 def calls_in_memory(monkeypatch):
     monkeypatch.setattr(run_length, "call", call)
     monkeypatch.setattr(runs, "call", call)
+    monkeypatch.setattr(asking, "call", call)
     monkeypatch.setattr("gossipd.script.runs.config.NEXT_EXPERIMENT_S", 0.0)
     monkeypatch.setattr("gossipd.script.runs.config._gives_up_at", {})
 

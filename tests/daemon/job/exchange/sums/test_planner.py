@@ -146,8 +146,7 @@ async def test_slow_lines_get_longer_turns_of_whole_masked_updates(peers):
     [
         (0.05, {}, False, True),
         (UPLOAD_S, {"plan": {"auto": False}}, False, False),
-        (UPLOAD_S, {"training": {"local_steps": STEPS}}, False, False),
-        (UPLOAD_S, {"training": {"local_steps": STEPS}, "plan": {"auto": True}}, True, True),
+        (UPLOAD_S, {"training": {"local_steps": STEPS}}, True, True),
         (UPLOAD_S, {"gossip": {"wire": "bf16"}, "plan": {"auto": True}}, True, True),
     ],
 )
