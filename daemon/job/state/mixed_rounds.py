@@ -29,12 +29,12 @@ UNKNOWN = ""
 
 def add(mixed: MixedRounds, partners: Collection[str], *, first: int, last: int) -> None:
     """Enter the `partners` of a turn, which covers the rounds `first` to `last`."""
-    # If the run went back, forget what is known from round `first` on.
+    # If the run went back, forget what is known from round `first` on. A turn alone says nothing of
+    # later rounds: this peer may only have lost its model, and be about to get the others'.
     for ranges in mixed.values():
-        while ranges and ranges[-1][1] >= first:
-            start, _ = ranges.pop()
-            if start < first:
-                ranges.append((start, first - 1))
+        earlier = [(start, min(end, first - 1)) for start, end in ranges if start < first]
+        later = [(max(start, last + 1), end) for start, end in ranges if end > last]
+        ranges[:] = earlier if partners else earlier + later
     for partner in partners:
         if partner not in mixed and len(mixed) >= MAX_KEPT_PARTNERS:
             continue

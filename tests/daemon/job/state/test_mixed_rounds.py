@@ -36,3 +36,11 @@ def test_more_splits_than_ranges_all_count():
             side = "abcd" if round % 12 < 2 else own_half
             add(mixed, set(side) - {member}, first=round, last=round)
     assert rounds_split_off(reports) == dict.fromkeys("abcd", 2500)
+
+
+def test_a_round_alone_after_a_restart_keeps_the_later_rounds_with_partners():
+    mixed = {"a": [(1, 5)]}
+    add(mixed, (), first=1, last=1)
+    assert mixed == {"a": [(2, 5)]}
+    add(mixed, ("a",), first=4, last=4)
+    assert mixed == {"a": [(2, 4)]}
