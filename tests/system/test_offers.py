@@ -17,7 +17,7 @@ pytestmark = pytest.mark.skipif(
     bool(not_prevented()), reason="this system cannot confine processes"
 )
 
-ALONE = {"evaluate_every": 1, "min_peers": 1, "start_wait_s": 0}  # the leader waits for nobody
+ALONE = {"evaluate_every": 1, "min_peers": 1, "start_wait_s": 0}  # no wait for partners
 # At a partner, these lines write down which attempts have worked.
 PROBES = """\
 import json, socket, sys

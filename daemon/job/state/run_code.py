@@ -2,7 +2,7 @@
 
 An owner's code is named by a *keyed hash*: that of the script's digest, with a secret of that
 owner's daemon. It shows whether the owner's code has changed between two runs. It cannot be
-compared with another owner's, and lets nobody guess what the files contain.
+compared with another owner's, and lets no partner guess what the files contain.
 
 A version has no record if its scripts told no digest, or an earlier release has trained it.
 """
