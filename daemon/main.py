@@ -37,6 +37,7 @@ from daemon.installation import guard_imports
 from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.processes.learner_process import Learner, open_learner
 from daemon.job.processes.process_log import bound_log
+from daemon.job.received_memory import allocate_received
 from daemon.listening import (
     explain_listen_error,
     is_undecided,
@@ -61,6 +62,7 @@ from daemon.unused_bases import keep_bases_tidy
 from daemon.version import VERSION
 from gossipd.system.signals import ignore_scheduler_warning
 from learner.job.settings import Job
+from learner.protocol.scratch import Scratch
 from learner.protocol.shared_memory import Pools
 from learner.sandbox.confinement import Reach
 from learner.schema import SchemaError
@@ -263,7 +265,7 @@ async def _open_overlay(
             # Only the founder can sign again the revocations that are stored in an old format.
             revoked=keeper.revoked(credentials.sign_again if credentials.is_founder else None),
             signer=signer,
-            resources=Resources(pools.allocate),
+            resources=Resources(partial(allocate_received, pools, Scratch(config.data_dir))),
         )
 
     def choose_address() -> str:

@@ -178,4 +178,4 @@ def _script_model(folder: Path, saved: Checkpoint) -> nn.Module:
     """The tensors of a training script under its own names. Raises LearnerError."""
     if (layout := stored_layout(folder)) is None or layout.dimension != saved.tensors["x"].shape[1]:
         raise LearnerError("checkpoint", f"{folder} does not have the layout of the script's model")
-    return NamedTensors(layout, saved.tensors["x"][0].clone())
+    return NamedTensors(layout, saved.tensors["x"][0])

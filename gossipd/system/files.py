@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import mmap
 import os
 import shutil
 import stat
@@ -100,6 +101,27 @@ def whole_path(
         raise
     if sync == "name":
         sync_folder(path.parent)
+
+
+def view_rest(file: BinaryIO) -> memoryview:
+    """Return the bytes from a file's position to its end, for a large file that is only ever
+    replaced whole. Its pages are read when they are used, and the system can drop them again.
+
+    The view outlasts the open file, and changes to it stay in this process.
+    """
+    start = file.tell()
+    size_bytes = os.fstat(file.fileno()).st_size
+    if not MAPPING_HOLDS_FILE:
+        with contextlib.suppress(OSError, ValueError):  # it is empty, or its file system cannot
+            return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))[start:]
+    rest = memoryview(bytearray(size_bytes - start))
+    return rest[: file.readinto(rest)]  # type: ignore[attr-defined]
+
+
+def view_file(path: Path) -> memoryview:
+    """Return all bytes of a file, as `view_rest` does."""
+    with path.open("rb") as file:
+        return view_rest(file)
 
 
 def sync_file(descriptor: int) -> None:

@@ -28,7 +28,7 @@ import torch
 from torch import Tensor
 
 from gossipd.tasks.task import Task
-from learner.aggregation.pieces import stacked
+from learner.aggregation.pieces import write
 from learner.algorithms.base import Algorithm
 from learner.algorithms.round import edit_pieces
 from learner.data.dataset import Dataset
@@ -37,7 +37,9 @@ from learner.data.read_ahead import portion_size
 from learner.exchange.evidence import Mean, tail_of_test
 from learner.exchange.interface import WeightedMessage
 from learner.job.settings import Job
+from learner.model.passing_copies import empty_row
 from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Judged
+from learner.protocol.scratch import IN_MEMORY, Scratch
 from learner.training.evaluation import Evaluation, losses
 from learner.training.objective import Objective
 
@@ -128,7 +130,10 @@ class Verdicts:
 class Influence:
     """Compares the mixed model with and without the message of one neighbour at a time."""
 
-    def __init__(self, job: Job, algorithm: Algorithm, data: Dataset) -> None:
+    def __init__(
+        self, job: Job, algorithm: Algorithm, data: Dataset, scratch: Scratch = IN_MEMORY
+    ) -> None:
+        self._scratch = scratch
         self._job = job
         self._algorithm = algorithm
         self._data = data
@@ -157,7 +162,8 @@ class Influence:
         has_partial_weight = judged is not None and 0 < judged.weight < 1
         self._kept = None
         if judged and has_partial_weight and has_model and can_evaluate:
-            neighbour_model = stacked([judged.message], algorithm.fragments.values)
+            neighbour_model = empty_row(self._scratch, algorithm.fragments.values)
+            write(judged.message, neighbour_model[0])
             self._kept = peer, neighbour_model, judged.weight
 
     def judge(self, known: Evaluation | None = None) -> Judged:

@@ -5,6 +5,10 @@ The *reference* of a member's changes is start + beta · momentum (`learner.algo
 copies begin as that reference too.
 
 An exchange of whole models has the script's weights as they are, so it drops the remainder.
+
+A streamed model has its joint weights and its momentum in memory that the script shares. Until the
+streaming begins or resumes, they are *set aside* as passing copies, which are files if they are
+large. They move into memory once a round has changed them as a whole.
 """
 
 from __future__ import annotations
@@ -21,7 +25,8 @@ from learner.algorithms.scaffold_state import SharedState
 from learner.exchange.planned_messages import MessageFields
 from learner.job.streaming import WHOLE, Fragment
 from learner.kernels.blocks import Floats
-from learner.model.fragments import take_to_cpu
+from learner.model.passing_copies import copy_row
+from learner.protocol.scratch import IN_MEMORY, Scratch
 from learner.slices.history import fragments_in
 
 
@@ -34,7 +39,9 @@ class JointModel:
     - neither, as after `drop`: this peer must found a history, or take the others' state.
     """
 
-    def __init__(self, algorithm: Algorithm) -> None:
+    def __init__(self, algorithm: Algorithm, scratch: Scratch = IN_MEMORY) -> None:
+        self.scratch = scratch
+        self._is_set_aside = False
         # Computes the reference and applies a mean, in *blocks*: short ranges within one tensor.
         self.arithmetic = joint_round_of(algorithm)
         self._algorithm = algorithm
@@ -69,8 +76,29 @@ class JointModel:
         algorithm = self._algorithm
         self._may_be_shared = True
         if self.arithmetic.shared.start is None:
-            start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._weight_count]
-            self.arithmetic.shared = replace(self.arithmetic.shared, start=start)
+            start = copy_row(self.scratch, algorithm.x, algorithm.exchanged_ranges)
+            shared = self.arithmetic.shared
+            self.arithmetic.shared = replace(shared, start=start[:, : self._weight_count])
+            self._is_set_aside = True
+
+    def set_aside(self) -> None:
+        """Give the joint weights and the momentum passing copies of their own."""
+        self._copy_to(self.scratch)
+        self._is_set_aside = True
+
+    def keep_in_memory(self) -> None:
+        """Undo `set_aside`, because the model is not streamed."""
+        if self._is_set_aside:
+            self._copy_to(IN_MEMORY)
+        self._is_set_aside = False
+
+    def _copy_to(self, scratch: Scratch) -> None:
+        shared = self.arithmetic.shared
+        start, momentum = (
+            None if tensor is None else copy_row(scratch, tensor)
+            for tensor in (shared.start, shared.momentum)
+        )
+        self.arithmetic.shared = replace(shared, start=start, momentum=momentum)
 
     def drop(self) -> None:
         """Drop the joint model, because a round has ended without it."""
@@ -101,6 +129,7 @@ class JointModel:
             self.arithmetic.apply_joint(mean, round)
         self._digests = {WHOLE: ""}
         self._may_be_shared = is_joint
+        self.keep_in_memory()
 
     def on_fragment(self, fragment: Fragment) -> None:
         """Note that an entry has changed one fragment of the joint state."""
@@ -127,8 +156,17 @@ class JointModel:
         return joined_digest(list(self._digests.values()))
 
     def take_state(self, state: SharedState, *, digest: str) -> None:
-        """Change to another joint state, and drop the remainder. This peer's weights stay."""
+        """Change to a copy of another joint state, and drop the remainder. This peer's weights
+        stay."""
         self.arithmetic.use_state(state)
+        self._weights_of_digest = None  # frees the old weights
+        self.set_aside()
+        shared = self.arithmetic.shared
+        beta, last_tracker = (
+            None if tensor is None else tensor.clone()
+            for tensor in (shared.beta, shared.last_tracker)
+        )
+        self.arithmetic.shared = replace(shared, beta=beta, last_tracker=last_tracker)
         self._digests = dict.fromkeys(fragments_in(digest), "")
         self._may_be_shared = True
 

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import BinaryIO
 
-from gossipd.system.files import whole_file
+from gossipd.system.files import view_rest, whole_file
 from learner.metadata.checkpoint_metadata import (
     PREFIX_BYTES,
     CheckpointMetadata,
@@ -31,14 +31,15 @@ PIECE_BYTES = 1 << 20
 Ranges = Sequence[tuple[int, int]]  # (start, stop) indices into the values
 
 
-def read_final_weights(folder: Path) -> tuple[CheckpointMetadata, bytes]:
+def read_final_weights(folder: Path) -> tuple[CheckpointMetadata, memoryview]:
     """Read only the weights from a run's newest checkpoint. Raises NoCheckpoint or OSError."""
     path = next(iter(checkpoint_files(folder)), None)
     if path is None:
         raise NoCheckpoint("the run has none")
     metadata = read_checkpoint_metadata(path)
     with path.open("rb") as file:
-        return metadata, file.read(_seek_weights(file))
+        size_bytes = _seek_weights(file)
+        return metadata, view_rest(file)[:size_bytes]
 
 
 def has_final_weights(folder: Path, sha256: str, ranges: Ranges) -> bool:
@@ -93,7 +94,7 @@ def write_received(path: Path, layout: str, weights: memoryview) -> None:
         file.write(weights)
 
 
-def read_received(path: Path) -> tuple[str, bytes]:
+def read_received(path: Path) -> tuple[str, memoryview]:
     """Return the digest of the layout, and the weights. Raises OSError or ValueError."""
     with path.open("rb") as file:
-        return json.loads(file.readline()), file.read()
+        return json.loads(file.readline()), view_rest(file)

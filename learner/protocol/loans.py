@@ -6,7 +6,8 @@ Each part of a frame's payload travels by one of five *routes*:
   and keeps it mapped for the next loan;
 - LENT: such a segment is lent again, and needs no descriptor;
 - SHOWN: the sender only names a segment that it borrowed from the receiver;
-- GIVEN: any other part is copied to a new segment, which the other process may keep.
+- GIVEN: any other part is at the start of a segment that the other process may keep. It is copied
+  there, unless its memory was made to be given.
 
 Rules kept here:
 - a lent segment stays out of its pool until the borrower's last view of it is gone. The borrower
@@ -30,6 +31,7 @@ from learner.protocol.shared_memory import (
     close_all,
     lease,
     segment_of,
+    segment_to_give,
 )
 
 # One socket message carries at most 253 descriptors (SCM_MAX_FD). Parts beyond this limit are
@@ -165,7 +167,7 @@ class Loans:
         if route == SHOWN:
             return self._lent[number][-1]
         if route == GIVEN:
-            return memoryview(mmap.mmap(next(descriptors), 0))
+            return memoryview(mmap.mmap(next(descriptors), 0))[:number]
         if route == FIRST_LENT:
             if len(self._mapped) == MAX_MAPPED:
                 raise ValueError(f"more than {MAX_MAPPED} segments are lent")
@@ -180,8 +182,7 @@ class Loans:
 
 def _descriptor_to_give(part: memoryview) -> int:
     """Return a new descriptor of a segment with this part, which the other process may keep."""
-    segment = segment_of(part)
-    if segment is not None and not segment.is_lent:  # it was made to be given, so it needs no copy
+    if (segment := segment_to_give(part)) is not None:
         assert segment.descriptor is not None
         return os.dup(segment.descriptor)
     return copy_to_new_segment(part)

@@ -21,7 +21,6 @@ from functools import lru_cache
 from typing import Any
 
 from gossipd.system.shared_memory import (
-    copy_to_new_segment,
     discard_contents,
     map_memory,
     new_segment,
@@ -42,7 +41,7 @@ class Segment:
     memory: mmap.mmap
     descriptor: int | None = None  # None if the other process owns the segment, or if it is closed
     number: int = field(default_factory=lambda: next(_numbers))  # unique in its own process
-    # Whether the other process must return the segment. If not, it may keep it (`copy_to_give`).
+    # Whether the other process must return the segment. If not, it may keep it (`map_to_give`).
     is_lent: bool = True
 
 
@@ -92,6 +91,11 @@ class Pool:
         memory[:] = data
         return memory
 
+    def drop_unused(self) -> None:
+        """Free the segments that are kept for reuse."""
+        while self._free:
+            _discard(self._free.pop())
+
     def _take_back(self, segment: Segment) -> None:
         if self._open_blocks:
             self._free.append(segment)
@@ -132,15 +136,10 @@ class Pools:
         return (pools[0] if len(pools) == 1 else Pool()).allocate(size_bytes)
 
 
-def copy_to_give(data: memoryview) -> memoryview:
-    """Copy bytes that are sent once into a segment that the other process may keep.
-
-    Sending it then needs no further copy. The caller must not change it. Raises OSError without
-    enough memory.
-    """
-    if len(data) < SHARED_BYTES:
-        return memoryview(bytearray(data))
-    segment = map_segment(copy_to_new_segment(data), len(data))
+def map_to_give(descriptor: int, size_bytes: int) -> memoryview:
+    """Map a new segment that the other process may keep, and take over its descriptor. Sending the
+    view or its beginning needs no copy. Raises OSError."""
+    segment = map_segment(descriptor, size_bytes)
     segment.is_lent = False
     return lease(segment, _close)
 
@@ -193,6 +192,19 @@ def segment_of(view: memoryview) -> Segment | None:
     if isinstance(memory, Lease) and view.nbytes == len(memory.segment.memory):
         return memory.segment
     return None
+
+
+def segment_to_give(view: memoryview) -> Segment | None:
+    """Return the segment of `map_to_give` that begins with this view, or None."""
+    memory: Any = view.obj
+    if not isinstance(memory, Lease) or memory.segment.is_lent or view.readonly:
+        return None
+    is_at_start = _address_of(view) == _address_of(memory.segment.memory)
+    return memory.segment if is_at_start else None
+
+
+def _address_of(memory: memoryview | mmap.mmap) -> int:
+    return ctypes.addressof(ctypes.c_char.from_buffer(memory))
 
 
 def close_all(descriptors: Sequence[int]) -> None:

@@ -17,7 +17,8 @@ import torch
 from torch import Tensor
 
 from gossipd.script.transport.segments import BYTES_PER_VALUE
-from gossipd.system.files import write_whole
+from gossipd.system.files import view_file, write_whole
+from learner.aggregation.mean import finite_rows
 from learner.errors import LearnerError
 from learner.protocol.candidates import CHOSEN, FOLDER, ChooseCandidate
 
@@ -43,13 +44,13 @@ def read(run: Path, sha256: str, dimension: int) -> Tensor:
     """Return a stored model, float32 [dimension]. Raises LearnerError (checkpoint)."""
     path = path_of(run, sha256)
     try:
-        data = bytearray(path.read_bytes())
+        data = view_file(path)
     except OSError as error:
         raise LearnerError("checkpoint", f"cannot read {path}: {error.strerror}") from None
     if len(data) != BYTES_PER_VALUE * dimension or hashlib.sha256(data).hexdigest() != sha256:
         raise LearnerError("checkpoint", f"{path} is damaged")
     vector = torch.frombuffer(data, dtype=torch.float32)
-    if not vector.isfinite().all():
+    if not all(finite_rows(vector[None])):
         raise LearnerError("checkpoint", f"the weights in {path} are not finite")
     return vector
 

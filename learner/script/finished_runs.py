@@ -16,14 +16,17 @@ import re
 from dataclasses import replace
 from pathlib import Path
 
-import torch
+from torch import Tensor
 
 from gossipd.script.transport.handshake import Hello
+from learner.aggregation.mean import finite_rows
 from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.metadata.checkpoint_contents import TRAINING_STATE
-from learner.metadata.final_weights import RECEIVED, WEIGHTS_KEY, read_received
+from learner.metadata.final_weights import RECEIVED, VALUE_BYTES, WEIGHTS_KEY, read_received
 from learner.model import checkpoint
+from learner.model.passing_copies import copy_row
+from learner.protocol.scratch import Scratch
 from learner.questions import RepairCheckpoint
 from learner.script.run_model import RunModel
 from learner.script.shared_model import layout_of, stored_layout
@@ -78,12 +81,12 @@ def repair(question: RepairCheckpoint) -> bool:
     if saved is None:
         raise LearnerError("checkpoint", f"{folder} has no checkpoint that can be read")
     _, received = read_received(Path(question.received))
-    final_weights = torch.frombuffer(bytearray(received), dtype=torch.float32)
-    weights = saved.tensors[WEIGHTS_KEY].clone()
-    if len(final_weights) != weights.shape[1]:
+    weights = copy_row(Scratch(folder), saved.tensors[WEIGHTS_KEY])
+    if len(received) != weights.nbytes:
         raise LearnerError("checkpoint", f"the checkpoint in {folder} is of a smaller model")
     for start, stop in question.ranges:
-        weights[0, start:stop] = final_weights[start:stop]
+        part = slice(VALUE_BYTES * start, VALUE_BYTES * stop)
+        _bytes_of(weights)[part] = received[part]
     # The optimizer's and the algorithm's state belong to the old weights, so drop them.
     tensors = {
         name: tensor
@@ -98,7 +101,7 @@ def repair(question: RepairCheckpoint) -> bool:
     checkpoint.save(
         folder, checkpoint.Checkpoint(metadata, tensors | {WEIGHTS_KEY: weights}, meaning)
     )
-    return sum(stop - start for start, stop in question.ranges) == len(final_weights)
+    return sum(stop - start for start, stop in question.ranges) == weights.numel()
 
 
 def _load_received(job: Job, path: Path, hello: Hello) -> RunModel:
@@ -110,12 +113,17 @@ def _load_received(job: Job, path: Path, hello: Hello) -> RunModel:
     except (OSError, ValueError) as error:
         raise LearnerError("script", f"the run's model cannot be read: {error}") from None
     layout = layout_of(hello, buffers=job.model.buffers == "average")
-    if digest == layout.digest and len(weights) == torch.float32.itemsize * layout.dimension:
-        values = torch.frombuffer(bytearray(weights), dtype=torch.float32)
-        if values.isfinite().all():
-            model = RunModel(job, layout)
-            model.memory.x.copy_(values)
+    if digest == layout.digest and len(weights) == VALUE_BYTES * layout.dimension:
+        model = RunModel(job, layout)
+        _bytes_of(model.memory.x)[:] = weights
+        if all(finite_rows(model.memory.x)):
             return model
+        model.close()
     with contextlib.suppress(OSError):
         path.unlink()  # so that the next script asks the neighbours again
     raise LearnerError("layout", NOT_USABLE)
+
+
+def _bytes_of(weights: Tensor) -> memoryview:
+    """Received values are copied as bytes, because they are not aligned in their file."""
+    return weights.numpy().data.cast("B")

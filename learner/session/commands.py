@@ -46,6 +46,7 @@ from learner.model.vector import Layout
 from learner.privacy import budget
 from learner.protocol import messages, tensors
 from learner.protocol.channel import Received
+from learner.protocol.scratch import Scratch
 from learner.protocol.shared_memory import Pool
 from learner.protocol.slices import SliceCommand
 from learner.protocol.sums import SumCommand
@@ -80,6 +81,7 @@ class Session:
         self._job = _job(command)
         self._pauses = Pauses(pause)
         self._pool = pool
+        self._scratch = Scratch(Path(command.checkpoint_dir))
         self._ahead_s = 0.0  # the duration of the next round's steps that were taken early
         # The split into training and held-out data depends on which earlier run the model
         # continues, but that is known only after the model is built. So guess the first of
@@ -110,11 +112,11 @@ class Session:
         self._merging = Merging(
             self._job, self._trainer, part=command.part, attacker=attacker, pool=self._pool
         )
-        self._influence = Influence(self._job, self._algorithm, self._data)  # for `judge`
+        self._influence = Influence(self._job, self._algorithm, self._data, self._scratch)
         self._leaks: Leaks | None = None  # built by the first `attack`
         self._part = command.part
         self._model = LocalModel(
-            self._job, self._data, self._trainer, self._algorithm, self._exchange
+            self._job, self._data, self._trainer, self._algorithm, self._exchange, self._scratch
         )
         self._joining = Joining(self._model, self._copies, folder)
         self._files = ModelFiles(
@@ -166,7 +168,9 @@ class Session:
         pool = self._pool
         if job.privacy.secure_aggregation:
             return SumExchange(job, algorithm, folder=Path(command.checkpoint_dir), pool=pool)
-        return GossipExchange(algorithm, part=command.part, pool=pool, attacker=attacker)
+        return GossipExchange(
+            algorithm, part=command.part, pool=pool, attacker=attacker, scratch=self._scratch
+        )
 
     @property
     def _gossip(self) -> GossipExchange | None:

@@ -21,9 +21,10 @@ from learner.exchange.wire_format import inbox_view, split
 from learner.job.settings import Robust
 from learner.model import fragments
 from learner.model.disk_copy import DiskCopy
+from learner.model.passing_copies import empty_row
 from learner.protocol import messages
 from learner.protocol.channel import Received
-from learner.protocol.shared_memory import copy_to_give
+from learner.protocol.scratch import Scratch
 from learner.session.local_model import LocalModel, accuracy_and_loss
 
 logger = logging.getLogger("learner")
@@ -54,7 +55,7 @@ class Joining:
             raise LearnerError("layout", f"all {count} models hold NaN or infinity")
         if rejected := count - len(finite_donors):
             logger.warning("%d of %d models hold NaN or infinity", rejected, count)
-        average = _average(finite_donors, model.job.robust, caught=rejected)
+        average = _average(finite_donors, model.job.robust, model.scratch, caught=rejected)
         evaluation = model.replace(average, ranges, is_complete=command.is_last)
         if command.is_last:  # the last fragment, or the whole model
             model.round = command.round
@@ -70,29 +71,36 @@ class Joining:
         are sent in place of the current ones, whose last steps are not mixed yet.
         """
         model = self._model
-        x = model.trainer.x
-        if weights is not None:
-            ranges = model.algorithm.exchanged_ranges
-            trained = tuple(part for part in ranges if part.start < model.layout.trained)
-            x = fragments.replaced(x.cpu(), trained, weights)  # spares the GPU's memory
         if command.sent:
             if self._copies is None:
                 raise LearnerError("job", "neighbours hold no copies in this job")
             round, copy = self._copies.own()
             return messages.SnapshotTaken(round), _bytes(copy)
         if not command.fragment:
-            # The daemon keeps these bytes while `x` changes, so copy them.
-            return messages.SnapshotTaken(model.round), copy_to_give(_bytes(x[0]))
+            return messages.SnapshotTaken(model.round), self._whole_copy(weights)
         if model.algorithm.fragments.count == 1:  # the whole model without the personal layers
-            shared = fragments.take(x, model.ranges(1))
+            whole = torch.frombuffer(self._whole_copy(weights), dtype=torch.float32)
+            shared = fragments.take(whole[None], model.ranges(1))
             return messages.SnapshotTaken(model.round), _bytes(shared[0])
         # A request for fragment 1 begins a new download. It gets a fresh disk copy, unless another
         # peer is still fetching the old one.
         if self._copy is None or (command.fragment == 1 and not self._copy.is_used):
             self.drop_copy()
-            self._copy = DiskCopy(self._folder, x, model.round)
+            self._copy = DiskCopy(self._folder, model.trainer.x, model.round)
         part = self._copy.take(model.ranges(command.fragment))
         return messages.SnapshotTaken(self._copy.round), _bytes(part)
+
+    def _whole_copy(self, weights: Tensor | None) -> memoryview:
+        """Copy the model for the daemon, which keeps these bytes while the model changes."""
+        model = self._model
+        x = model.trainer.x
+        data = model.scratch.allocate(x.nbytes)
+        copy = torch.frombuffer(data, dtype=torch.float32)[None].copy_(x)
+        if weights is not None:
+            ranges = model.algorithm.exchanged_ranges
+            trained = tuple(part for part in ranges if part.start < model.layout.trained)
+            fragments.put(copy, trained, weights)
+        return data
 
     def drop_unused_copy(self) -> None:
         """Delete the disk copy unless a peer is still fetching it."""
@@ -106,7 +114,9 @@ class Joining:
         self._copy = None
 
 
-def _average(donors: list[tuple[float, Tensor]], robust: Robust, *, caught: int) -> Tensor:
+def _average(
+    donors: list[tuple[float, Tensor]], robust: Robust, scratch: Scratch, *, caught: int
+) -> Tensor:
     """Average the donors' models, which are given as (weight, model [d]).
 
     `caught` models were already rejected as not finite, so a robust rule expects that many fewer
@@ -122,7 +132,7 @@ def _average(donors: list[tuple[float, Tensor]], robust: Robust, *, caught: int)
         return first
     total = math.fsum(weights)
     # Add them one by one, because stacking would copy all models.
-    average = first * (weights[0] / total)
+    average = torch.mul(first, weights[0] / total, out=empty_row(scratch, len(first))[0])
     for weight, model in donors[1:]:
         average.add_(model, alpha=weight / total)
     return average

@@ -16,7 +16,9 @@ from learner.exchange.interface import Exchange
 from learner.job.settings import Job
 from learner.metadata.model_figures import Figures
 from learner.model import fragments
+from learner.model.passing_copies import copy_row
 from learner.protocol.messages import RunLocal, Scores
+from learner.protocol.scratch import Scratch
 from learner.script.trainer import ScriptTrainer
 from learner.session.figures import figures_of, last_chosen_on
 from learner.training.evaluation import Evaluation, scored, scoring_of, with_dead_units
@@ -33,7 +35,9 @@ class LocalModel:
         trainer: LocalTraining,
         algorithm: Algorithm,
         exchange: Exchange,
+        scratch: Scratch,
     ) -> None:
+        self.scratch = scratch  # for passing copies of the model
         self.job = job
         self.data = data
         self.trainer = trainer
@@ -111,7 +115,7 @@ class LocalModel:
         belong to the old model and are dropped.
         """
         ranges = ranges or self.ranges(0)
-        before = fragments.take_to_cpu(self.trainer.x, ranges)
+        before = copy_row(self.scratch, self.trainer.x, ranges)
         self._evaluation = None
         try:
             self.trainer.put(vector[None], ranges)

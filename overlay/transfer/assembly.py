@@ -63,10 +63,12 @@ def read_head(start: memoryview, size: int) -> tuple[Chunk, int] | None:
 class Assembly:
     """Collects the chunks of one offered blob in a buffer. It does no I/O."""
 
-    def __init__(self, offer: Offer, allocate: Allocate = new_memory, scope: str = "") -> None:
-        """`offer` has the blob's size and digest. `allocate` provides memory for its `scope`."""
+    def __init__(
+        self, offer: Offer, allocate: Allocate = new_memory, scope: str = "", stream: str = ""
+    ) -> None:
+        """`offer` has the blob's size and digest. `allocate` provides its memory."""
         self.offer = offer
-        self.buffer = allocate(offer.size_bytes, scope)
+        self.buffer = allocate(offer.size_bytes, scope, stream)
         self.damaged: list[int] = []  # offsets of chunks that must be sent again
         self.resumed_at = 0  # the offset at which the transfer was last resumed
         self._missing = set(range(0, offer.size_bytes, CHUNK_BYTES))

@@ -73,7 +73,7 @@ class Fetch:
         try:
             self.check(answer)
             if self.assembly is None or not self.assembly.is_of(answer):
-                self.assembly = Assembly(answer, allocate, self.want.scope)
+                self.assembly = Assembly(answer, allocate, self.want.scope, self.want.stream)
         except FetchFailed as error:
             return self.fail(error)
         except (OSError, MemoryError) as error:

@@ -63,13 +63,13 @@ class Bandwidth:
         return MIN_BYTES / self.bytes_per_s if self.bytes_per_s else 0.0
 
 
-Allocate = Callable[[int, str], memoryview]
-"""`allocate(size_bytes, scope)` returns writable memory, with any content, for received data. The
-scope says to which job the data belong.
+Allocate = Callable[[int, str, str], memoryview]
+"""`allocate(size_bytes, scope, stream)` returns writable memory, with any content, for received
+data. The scope says to which job the data belong, and the stream what they are.
 """
 
 
-def new_memory(size_bytes: int, scope: str) -> memoryview:
+def new_memory(size_bytes: int, scope: str, stream: str) -> memoryview:
     """Allocate memory with mmap. A bytearray would be slower, because it first writes zeros to all
     of it.
     """

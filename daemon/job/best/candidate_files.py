@@ -17,7 +17,7 @@ import trio
 from daemon.job.exchange.downloads import SILENT_DONOR_S
 from daemon.job.exchange.inbox import NEWEST
 from daemon.job.state.local_peer import LocalPeer
-from gossipd.system.files import remove, whole_file
+from gossipd.system.files import remove, view_file, whole_file
 from learner.protocol.candidates import FOLDER
 from overlay.identity.ids import short
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -57,7 +57,7 @@ class CandidateFiles:
         """Serve a file that this peer's ballot lists. Raises FetchFailed."""
         self.active_at = trio.current_time()
         try:
-            data = await trio.Path(self._folder / sha256).read_bytes()
+            data = await trio.to_thread.run_sync(view_file, self._folder / sha256)
         except OSError:
             raise FetchFailed("this candidate cannot be read") from None
         return Blob(version=round, layout=self._layout, weight=0, data=data)

@@ -99,7 +99,7 @@ class MissedRuns:
         if not _may_share(metadata.job, posted):
             raise FetchFailed("this run had other settings")
         outcome = self._local.run_table.final_outcome_of(version)
-        if outcome is not None and not await _is_final(memoryview(weights), outcome):
+        if outcome is not None and not await _is_final(weights, outcome):
             raise FetchFailed("this run's final model is not stored here")
         return version, Blob(version=metadata.round, layout=metadata.layout, weight=0, data=weights)
 

@@ -20,6 +20,7 @@ from gossipd.script.protocol import ChannelClosed, JsonChannel, Message, NotRunn
 from gossipd.script.terminal import Waiting, say
 from gossipd.script.transport.handshake import Welcome
 from gossipd.script.transport.segments import Segments
+from gossipd.system.files import view_rest
 
 # The time between two reports of progress, and between a private script's attempts to attach.
 REPORT_INTERVAL_S = 1.0
@@ -123,13 +124,11 @@ class Connection:
                 return message
 
     def take_vector(self) -> memoryview | None:
-        """Read the file that came with the last message; None in all processes but the first."""
+        """View the file that came with the last message; None in all processes but the first."""
         if self._channel is None:
             return None
         with open(self._channel.segments.pop(0), "rb") as file:
-            vector = memoryview(bytearray(os.fstat(file.fileno()).st_size))
-            file.readinto(vector)
-        return vector
+            return view_rest(file)
 
     def send(self, kind: str, **fields: Any) -> None:
         """Send the learner a message. A preempted script never says that its training `ends`,

@@ -44,6 +44,7 @@ from learner.job.forms import CopyForm, Form, MinusOwnEarlier, Whole
 from learner.model.fragments import take_to_cpu
 from learner.protocol.channel import Received
 from learner.protocol.messages import Encode, Meet, Message, Mix, OfferMerge, RunLocal
+from learner.protocol.scratch import IN_MEMORY, Scratch
 from learner.protocol.shared_memory import Pool
 from learner.protocol.slices import EntryLayout
 from learner.protocol.sums import SumCommand
@@ -64,11 +65,13 @@ class GossipExchange:
         part: int,
         pool: Pool | None = None,
         attacker: Attacker | None = None,
+        scratch: Scratch = IN_MEMORY,
     ) -> None:
         """`part` is the index of this peer's part of the data. `pool` has the memory for the
-        messages that are sent.
+        messages that are sent, and `scratch` for passing copies of the joint state.
         """
         self._algorithm = algorithm
+        self._pool = pool or Pool()
         self._is_async = algorithm.settings.training.mode == "async"
         self._size = algorithm.message_values
         self._round = round_of(algorithm)  # takes the steps, and applies the mean to the model
@@ -76,9 +79,9 @@ class GossipExchange:
         self.gossip: PlainGossip | TopKCopies = (
             TopKCopies(algorithm)
             if algorithm.settings.gossip.sends_changes
-            else PlainGossip(algorithm, part=part, pool=pool or Pool(), attacker=attacker)
+            else PlainGossip(algorithm, part=part, pool=self._pool, attacker=attacker)
         )
-        self.joint = JointModel(algorithm)
+        self.joint = JointModel(algorithm, scratch)
         self.neighbours = NeighbourCopies(self.joint)
         self.sliced = StreamedMember(self.joint)
         self.message_bytes = self.gossip.message_bytes
@@ -246,6 +249,7 @@ class GossipExchange:
             self.joint.drop()
             self.neighbours.clear()
         self.sliced.forget()
+        self.joint.keep_in_memory()
         self.forget()
         self.training = command.training
         return _completed(command, average, reply)
@@ -254,6 +258,7 @@ class GossipExchange:
         completed = self.sliced.apply(command, layout, payload)
         self._algorithm.trainer.check()
         self.neighbours.clear()
+        self._pool.drop_unused()  # the whole messages of earlier rounds
         self.forget()
         self.training = command.training
         if command.round >= self._algorithm.settings.training.rounds:  # frees their memory

@@ -11,10 +11,12 @@ from itertools import accumulate
 
 import torch
 
+from learner.aggregation.mean import finite_rows
 from learner.algorithms.joint import digest_of, joined_digest
 from learner.algorithms.scaffold_state import SharedState
 from learner.errors import LearnerError
 from learner.protocol.channel import Buffer
+from learner.protocol.scratch import Scratch
 from learner.slices.history import fragments_in
 from learner.training.local_training import CORRECTION_DTYPE
 
@@ -29,18 +31,24 @@ def _layout(weight_count: int) -> dict[str, tuple[torch.dtype, int]]:
     }
 
 
-def encode(state: SharedState, *, weight_count: int, trailer: bytes) -> memoryview:
+def encode(
+    state: SharedState, *, weight_count: int, trailer: bytes, scratch: Scratch
+) -> memoryview:
     """Copy the state, and append `trailer`."""
     parts = []
     for name, (dtype, _) in _layout(weight_count).items():
         if (tensor := getattr(state, name)) is None:
             break
         parts.append(tensor.to("cpu", dtype).flatten().view(torch.uint8))
-    return torch.cat([*parts, torch.tensor(list(trailer), dtype=torch.uint8)]).numpy().data
+    parts.append(torch.tensor(list(trailer), dtype=torch.uint8))
+    data = scratch.allocate(sum(map(len, parts)))
+    torch.cat(parts, out=torch.frombuffer(data, dtype=torch.uint8))
+    return data
 
 
 def decode(data: Buffer, *, weight_count: int, digest: str) -> SharedState:
-    """The inverse of `encode`. Raises LearnerError (layout) unless the state has this digest."""
+    """Return the state as views of `data`. Raises LearnerError (layout) unless it has this
+    digest."""
     layout = _layout(weight_count)
     sizes = [dtype.itemsize * count for dtype, count in layout.values()]
     ends = list(accumulate(sizes))
@@ -50,12 +58,11 @@ def decode(data: Buffer, *, weight_count: int, digest: str) -> SharedState:
         torch.frombuffer(data, dtype=torch.uint8), sizes[: ends.index(len(data)) + 1]
     )
     tensors = {
-        name: part.clone().view(layout[name][0])[None]
-        for name, part in zip(layout, parts, strict=False)
+        name: part.view(layout[name][0])[None] for name, part in zip(layout, parts, strict=False)
     }
     state = SharedState(**tensors)
     fragments = (state.part(fragment.part(weight_count)) for fragment in fragments_in(digest))
     has_digest = joined_digest(list(map(digest_of, fragments))) == digest
-    if not has_digest or not all(part.isfinite().all() for part in tensors.values()):
+    if not has_digest or not all(all(finite_rows(part)) for part in tensors.values()):
         raise LearnerError("layout", "this joint state is not the one on which the others agree")
     return state

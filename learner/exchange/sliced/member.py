@@ -144,8 +144,12 @@ class SlicedMember:
     def _give_state(self, command: GiveJointState) -> memoryview:
         if not command.digest or command.digest != self._joint.digest:
             raise LearnerError("job", "this peer has another joint model by now")
-        count = self._round.weight_count
-        return joint_state.encode(self._round.shared, weight_count=count, trailer=command.trailer)
+        return joint_state.encode(
+            self._round.shared,
+            weight_count=self._round.weight_count,
+            trailer=command.trailer,
+            scratch=self._joint.scratch,
+        )
 
     def _take_state(self, command: TakeJointState, data: Buffer) -> None:
         """Change to another history, between a turn and its exchange. `data` is empty if this peer

@@ -9,7 +9,7 @@ Rules kept here:
 - the whole model has only one beta. So a fragment multiplies its momentum by its beta, and the
   whole beta is 1. The reference keeps its bits, and the momentum is the lookahead;
 - while the model is streamed, the joint weights are the trainer's `x`, and the momentum is the
-  script's lookahead. `stop` gives them memory of their own again;
+  script's lookahead. `stop` sets them aside (`learner.exchange.joint_model`);
 - the joint state changes only with an entry, because others may download it until then;
 - a history may begin to stream after a whole turn. Its first entry takes one fragment of that turn,
   and the others stay in the script.
@@ -33,7 +33,8 @@ from learner.exchange.interface import Answer, Completed, WeightedMessage
 from learner.exchange.joint_model import JointModel
 from learner.exchange.sliced.member import SlicedMember
 from learner.job.streaming import WHOLE, Fragment, Leg
-from learner.model.fragments import replaced
+from learner.model.fragments import put
+from learner.model.passing_copies import copy_row
 from learner.protocol.channel import Received
 from learner.protocol.rounds import Mix
 from learner.protocol.slices import (
@@ -157,11 +158,7 @@ class StreamedMember:
         self.algorithm = self._round.algorithm
         if not self.is_streaming:
             return
-        shared = self._round.shared
-        start, momentum = (
-            None if tensor is None else tensor.clone() for tensor in (shared.start, shared.momentum)
-        )
-        self._round.shared = replace(shared, start=start, momentum=momentum)
+        self._joint.set_aside()
         self._trainer.stop_streaming()
 
     def answer(self, command: SliceCommand, payload: Received) -> Answer:
@@ -201,7 +198,8 @@ class StreamedMember:
         self._joint.on_fragment(layout.fragment)
         if (judged := completed.judged) is None:
             return completed
-        model = replaced(trainer.x, part.trainer.ranges, cast("Tensor", judged.message)[None])
+        model = copy_row(self._joint.scratch, trainer.x)
+        put(model, part.trainer.ranges, cast("Tensor", judged.message)[None])
         return replace(completed, judged=WeightedMessage(model[0], judged.weight))
 
     def _part(self, fragment: Fragment) -> _Part:

@@ -1,12 +1,21 @@
-"""A copy that is given to the other process."""
+"""A passing copy, which may be a file, and is given to the other process."""
 
+import os
+import shutil
+import sys
+
+import pytest
+
+from learner.protocol import scratch
 from learner.protocol.loans import Loans
-from learner.protocol.shared_memory import SHARED_BYTES, close_all, copy_to_give, segment_of
+from learner.protocol.scratch import IN_MEMORY, Scratch
+from learner.protocol.shared_memory import SHARED_BYTES, close_all, segment_of
 
 
 def test_the_receiver_gets_the_copy_itself_and_the_sender_keeps_nothing():
     sender = Loans()
-    copy = copy_to_give(memoryview(b"x" * SHARED_BYTES))
+    copy = IN_MEMORY.allocate(SHARED_BYTES)
+    copy[:] = b"x" * SHARED_BYTES
     segment = segment_of(copy)
     notes, _, descriptors = sender.send([copy])
     (received,) = Loans().receive(notes, memoryview(b""), descriptors)
@@ -15,3 +24,49 @@ def test_the_receiver_gets_the_copy_itself_and_the_sender_keeps_nothing():
     del copy
     assert segment.descriptor is None
     assert received == b"y" + b"x" * (SHARED_BYTES - 1)
+
+
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="other systems' segments are files")
+
+
+def passed(part):
+    notes, _, descriptors = Loans().send([part])
+    (received,) = Loans().receive(notes, memoryview(b""), descriptors)
+    close_all(descriptors)
+    return received
+
+
+def is_file_in(folder, copy):
+    return os.fstat(segment_of(copy).descriptor).st_dev == folder.stat().st_dev
+
+
+def test_only_the_beginning_of_a_copy_passes_as_it_is():
+    copy = IN_MEMORY.allocate(SHARED_BYTES + 1)
+    beginning = passed(copy[:-1])
+    end = passed(copy[1:])
+    copy[1] = 7
+    assert len(beginning) == len(end) == SHARED_BYTES
+    assert (beginning[1], end[0]) == (7, 0)
+
+
+@on_linux
+def test_a_large_copy_is_a_file_without_a_name(tmp_path, monkeypatch):
+    monkeypatch.setattr(scratch, "SPARE_BYTES", 0)
+    assert is_file_in(tmp_path, Scratch(tmp_path).allocate(scratch.MIN_FILE_BYTES))
+    assert not is_file_in(tmp_path, Scratch(tmp_path).allocate(scratch.MIN_FILE_BYTES - 1))
+    assert not list(tmp_path.iterdir())
+
+
+@on_linux
+def test_a_copy_leaves_the_last_of_the_disk_alone(tmp_path, monkeypatch):
+    monkeypatch.setattr(scratch, "SPARE_BYTES", shutil.disk_usage(tmp_path).total)
+    assert not is_file_in(tmp_path, Scratch(tmp_path).allocate(scratch.MIN_FILE_BYTES))
+
+
+@on_linux
+def test_a_joint_state_of_a_billion_weights_passes():
+    """Its pages are not touched, so it takes no memory."""
+    copy = IN_MEMORY.allocate(8 * 10**9 + 100)
+    copy[-101] = 7
+    received = passed(copy[:-100])
+    assert (len(received), received[-1]) == (8 * 10**9, 7)

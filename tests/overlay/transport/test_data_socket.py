@@ -332,7 +332,7 @@ def test_a_cancelled_request_is_finished_too(run):
 
 
 def test_without_memory_a_fetch_fails_and_the_link_stays(run):
-    def allocate(size, scope):
+    def allocate(size, scope, stream):
         if size > 10:
             raise OSError("too many open files")
         return memoryview(bytearray(size))
@@ -354,7 +354,9 @@ def test_a_link_does_not_keep_what_it_has_received(run):
     async def main():
         pools, data = Pools(), bytes(SHARED_BYTES)
         async with joined(socket_streams()) as (client, server), trio.open_nursery() as nursery:
-            link = DataLink(client, blobs(a=data), allocate=pools.allocate)
+            link = DataLink(
+                client, blobs(a=data), allocate=lambda size, scope, _: pools.allocate(size, scope)
+            )
             nursery.start_soon(link.run)
             nursery.start_soon(DataLink(server, blobs(a=data)).run)
             with pools.new(lambda: "job") as pool, pool.opened():
