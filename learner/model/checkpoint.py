@@ -4,7 +4,7 @@ Rules kept here:
 - a file is written atomically (`whole_path`), so `kill -9` or a power cut at any instant leaves the
   old file or the new one;
 - tensors on the CPU are written without a copy in memory. Those of another device are copied to the
-  CPU, so that a checkpoint does not depend on devices;
+  CPU, for a checkpoint piece by piece, so that no file depends on devices;
 - the two newest checkpoints are kept; a damaged one (its header or a checksum does not fit) is
   skipped with a warning, and the older one is used;
 - nothing is ever unpickled: numbers are JSON in the metadata, tensors raw bytes.
@@ -20,7 +20,7 @@ import os
 import re
 import stat
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -46,10 +46,13 @@ from learner.metadata.checkpoint_metadata import (
     parse_checkpoint_metadata,
 )
 from learner.metadata.model_hash import UNHASHED, model_sha256
+from learner.model.fragments import Ranges
+from learner.model.piecewise_file import PiecewiseFile
 from learner.model.trained_part import own_state
 
 KEPT = 2  # the number of checkpoints that stay in a folder
 METADATA_KEY = '"__metadata__":'  # as it appears in the JSON text of a file's header
+MAX_CRC = 2**32 - 1
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
@@ -64,20 +67,55 @@ class Checkpoint:
     is_model_only: bool = False  # true if the algorithm's and the optimizer's state was removed
 
 
-def save(directory: Path, checkpoint: Checkpoint) -> Path:
-    """Write `checkpoint` as the newest, then delete older ones and old temporary files.
+class NewCheckpoint:
+    """A checkpoint that is being written, and will be the newest in its folder. Its tensors must
+    not change until their values are written."""
 
-    Raises LearnerError (disk) if it cannot be written; earlier checkpoints are then kept.
-    """
+    def __init__(self, directory: Path, checkpoint: Checkpoint) -> None:
+        """Delete old temporary files, and begin a new one. Raises LearnerError (disk)."""
+        self._text = checkpoint.metadata.to_json()
+        self._meaning = checkpoint.meaning
+        self._forms = {name: _form(tensor) for name, tensor in checkpoint.tensors.items()}
+        with _explaining_errors(directory), contextlib.ExitStack() as stack:
+            directory.mkdir(parents=True, exist_ok=True)
+            _delete(directory.glob(".*"))  # of this module or of safetensors
+            self.path = directory / f"checkpoint-{_newest_number(directory) + 1:08d}.safetensors"
+            temporary = stack.enter_context(whole_path(self.path, unfinished=_temporary(self.path)))
+            open(temporary, "xb", opener=open_private).close()
+            longest = self._metadata(dict.fromkeys(self._forms, MAX_CRC))
+            self._file = PiecewiseFile(temporary, checkpoint.tensors, longest)
+            self._renaming = stack.pop_all()
+
+    def write_values(self, ranges: Ranges | None) -> None:
+        """As `PiecewiseFile.write_values`. Another thread may be in `complete` meanwhile."""
+        self._file.write_values(ranges)
+
+    def complete(self) -> None:
+        """Write the rest, and delete older checkpoints. Raises LearnerError (disk) if it cannot be
+        written; earlier checkpoints are then kept."""
+        with _explaining_errors(self.path.parent), self._renaming:
+            self._file.write_header(self._metadata(self._file.checksums()))
+        _delete(checkpoint_files(self.path.parent)[KEPT:])
+
+    def _metadata(self, crcs: Mapping[str, int]) -> dict[str, str]:
+        checksums = _checksums(self._text, self._forms, crcs)
+        metadata = {"gossipd": self._text, CHECKSUMS: json.dumps(checksums)}
+        if self._meaning:
+            metadata[MEANING] = json.dumps(self._meaning)
+        return metadata
+
+
+def save(directory: Path, checkpoint: Checkpoint) -> Path:
+    """Write a `NewCheckpoint` at once. Raises LearnerError (disk)."""
+    file = NewCheckpoint(directory, checkpoint)
+    file.complete()
+    return file.path
+
+
+@contextlib.contextmanager
+def _explaining_errors(directory: Path) -> Iterator[None]:
     try:
-        directory.mkdir(parents=True, exist_ok=True)
-        path = directory / f"checkpoint-{_newest_number(directory) + 1:08d}.safetensors"
-        text = checkpoint.metadata.to_json()
-        tensors = {name: tensor.cpu() for name, tensor in checkpoint.tensors.items()}
-        metadata = {"gossipd": text, CHECKSUMS: json.dumps(_checksums(text, tensors))}
-        if checkpoint.meaning:
-            metadata[MEANING] = json.dumps(checkpoint.meaning)
-        _write(path, tensors, metadata, private=True)
+        yield
     except OSError as error:
         raise LearnerError(
             "disk",
@@ -88,12 +126,16 @@ def save(directory: Path, checkpoint: Checkpoint) -> Path:
                 Remedy("the checkpoints of earlier runs can go: gossipctl model list", page=""),
             ),
         ) from error
-    # Hidden files are temporary files, of this module or of safetensors.
-    for old in [*checkpoint_files(directory)[KEPT:], *directory.glob(".*")]:
-        # A file that cannot be removed only costs space.
-        with contextlib.suppress(OSError):
-            old.unlink()
-    return path
+
+
+def _delete(paths: Iterable[Path]) -> None:
+    for path in paths:
+        with contextlib.suppress(OSError):  # a file that cannot be removed only costs space
+            path.unlink()
+
+
+def _temporary(path: Path) -> Path:
+    return path.with_name(f".{path.name}.{os.getpid()}.tmp")
 
 
 def load_newest(
@@ -162,7 +204,7 @@ def export_tensors(
     tensors = {name: tensor for name, tensor in state.items() if isinstance(tensor, Tensor)}
     try:
         metadata = {METADATA: json.dumps(description)} if description else {}
-        return _write(path, tensors, {"format": "pt", **metadata, **(more or {})}, private=False)
+        return _write(path, tensors, {"format": "pt", **metadata, **(more or {})})
     except OSError as error:
         raise LearnerError("disk", f"model not written to {path}: {_reason(error)}") from error
 
@@ -173,7 +215,9 @@ def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
         metadata = file.metadata() or {}
         tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118 (no dict)
     if CHECKSUMS in metadata:
-        is_intact = json.loads(metadata[CHECKSUMS]) == _checksums(metadata["gossipd"], tensors)
+        forms = {name: _form(tensor) for name, tensor in tensors.items()}
+        crcs = {name: zlib.crc32(_bytes(tensor)) for name, tensor in tensors.items()}
+        is_intact = json.loads(metadata[CHECKSUMS]) == _checksums(metadata["gossipd"], forms, crcs)
     else:  # a file of an earlier release
         is_intact = metadata["digest"] == _digest(metadata["gossipd"], tensors)
     if not is_intact:
@@ -208,13 +252,16 @@ def _read_tensor(path: Path, name: str, out: Tensor) -> None:
             file.readinto(out.reshape(-1).view(torch.uint8).numpy().data)
 
 
-def _checksums(text: str, tensors: dict[str, Tensor]) -> dict[str, Any]:
-    """Compute a CRC-32 for each tensor, and one for `text`, the checkpoint's metadata."""
+def _checksums(text: str, forms: Mapping[str, str], crcs: Mapping[str, int]) -> dict[str, Any]:
+    """List each tensor's form and CRC-32, and the CRC-32 of `text`, the checkpoint's metadata."""
     checksums: dict[str, Any] = {checkpoint_contents.METADATA: zlib.crc32(text.encode())}
-    for name, tensor in sorted(tensors.items()):
-        form = f"{tensor.dtype} {tuple(tensor.shape)}"
-        checksums[name] = {"form": form, "crc32": zlib.crc32(_bytes(tensor))}
+    for name, form in sorted(forms.items()):
+        checksums[name] = {"form": form, "crc32": crcs[name]}
     return checksums
+
+
+def _form(tensor: Tensor) -> str:
+    return f"{tensor.dtype} {tuple(tensor.shape)}"
 
 
 def _bytes(tensor: Tensor) -> memoryview:
@@ -235,17 +282,14 @@ def _newest_number(directory: Path) -> int:
     return max(map(number, checkpoint_files(directory)), default=0)
 
 
-def _write(
-    path: Path, tensors: dict[str, Tensor], metadata: dict[str, str], *, private: bool
-) -> int:
-    """Write a safetensors file atomically, and return its size in bytes. Only its owner can read a
-    `private` file. Raises OSError, and then leaves no file behind.
+def _write(path: Path, tensors: dict[str, Tensor], metadata: dict[str, str]) -> int:
+    """Write a safetensors file atomically, and return its size in bytes. Raises OSError, and then
+    leaves no file behind.
     """
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
-    with whole_path(path, unfinished=temporary):
+    with whole_path(path, unfinished=_temporary(path)) as temporary:
         # safetensors ignores the umask. So create an empty file first, to learn which permissions
         # a new file gets, and set these after safetensors has written it.
-        open(temporary, "xb", opener=open_private if private else None).close()
+        temporary.open("xb").close()
         permissions = stat.S_IMODE(temporary.stat().st_mode)
         _save_file(_without_overlaps(tensors), temporary, metadata)
         _sort_metadata(temporary)

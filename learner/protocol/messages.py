@@ -82,6 +82,7 @@ from learner.protocol.totals import Compute, Computed, ReadRows, RowsRead, TakeT
 from learner.protocol.weights import (
     Bootstrap,
     Bootstrapped,
+    CheckCheckpoint,
     CheckpointSaved,
     Export,
     Exported,
@@ -106,6 +107,7 @@ __all__ = [
     "Bootstrap",
     "Bootstrapped",
     "CandidateScored",
+    "CheckCheckpoint",
     "CheckpointSaved",
     "ChooseCandidate",
     "Command",
@@ -205,6 +207,7 @@ Command = (
     | KeepCandidate | ScoreCandidate | ChooseCandidate
     | Judge | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute
     | TakeTotal | CompareRecords | MeanCommand | Encode | LoadKernels | SliceCommand
+    | CheckCheckpoint
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
@@ -223,6 +226,7 @@ LOOKS = (
     Export,
     HashModel,
     SaveCheckpoint,
+    CheckCheckpoint,
     TellScript,
     LoadKernels,
     DescribeJoint,

@@ -121,6 +121,14 @@ class SaveCheckpoint:
     """
 
     evaluates: bool = False  # whether to evaluate first, so that the model's metrics are known
+    in_background: bool = False  # whether a large checkpoint may be completed after the reply
+
+
+@dataclass(frozen=True, slots=True)
+class CheckCheckpoint:
+    """Ask how the last checkpoint stands that was pending. Answered like SaveCheckpoint."""
+
+    waits: bool = False  # whether to answer only when it is no longer pending
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,5 +137,6 @@ class CheckpointSaved:
 
     path: str
     round: int
-    seconds: float  # how long the command took
+    seconds: float  # how long the checkpoint took
     figures: dict[str, Any] = field(default_factory=dict)  # the model's metrics; {} if unknown
+    is_pending: bool = False  # true while it is written in the background

@@ -188,6 +188,8 @@ class Session:
 
         With secure aggregation, the command then sees the joint model, without this peer's update.
         """
+        if self._files.background is not None:
+            self._files.background.before(command, self._layout)
         return self._exchange.serving(command)
 
     @property
@@ -531,7 +533,16 @@ class Session:
     def save(self, command: messages.SaveCheckpoint, payload: Received) -> Answer:
         """Write a checkpoint. First store the data's split, also if that has failed before."""
         self._run_data.write(again=True)
-        return self._files.save(evaluates=command.evaluates), NO_PAYLOAD
+        saved = self._files.save(evaluates=command.evaluates, in_background=command.in_background)
+        return saved, NO_PAYLOAD
+
+    def check_checkpoint(self, command: messages.CheckCheckpoint, payload: Received) -> Answer:
+        """Say how the checkpoint stands that is written in the background."""
+        if (pending := self._files.background) is None:
+            raise LearnerError("job", "no checkpoint is written in the background")
+        if command.waits:
+            pending.wait()
+        return pending.outcome(), NO_PAYLOAD
 
     def await_script(self, command: messages.AwaitScript, payload: Received) -> Answer:
         """If the script trains more layers than the previous script, save a checkpoint, and raise
@@ -562,7 +573,10 @@ class Session:
         return {} if self._script is None else self._script.idle_sources
 
     def close(self) -> None:
-        """Delete the model's copy for joining peers, and end the connection to a script."""
+        """Complete a checkpoint, delete the model's copy for joining peers, and end the connection
+        to a script."""
+        if self._files.background is not None:
+            self._files.background.wait()
         self._joining.drop_copy()
         if self._script is not None:
             self._script.close()

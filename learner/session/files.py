@@ -30,6 +30,8 @@ from learner.metadata.model_figures import BEST, LAST
 from learner.model import checkpoint, fragments, model_file
 from learner.model.origin import origin
 from learner.protocol import messages
+from learner.script.trainer import ScriptTrainer
+from learner.session.background_checkpoint import BackgroundCheckpoint
 from learner.session.figures import for_file
 from learner.session.local_model import LocalModel, accuracy_and_loss
 from learner.training.evaluation import Evaluation, baseline_of, scoring_of
@@ -38,6 +40,7 @@ logger = logging.getLogger("learner")
 
 # A checkpoint has this tensor if the algorithm's `finish` hook is still to be called.
 AWAITS_FINISH = "awaits_finish"
+MIN_BACKGROUND_BYTES = 1 << 25  # a smaller checkpoint is written within a moment
 NOT_PRIVATE = (
     "a job without privacy has trained this model, and this private job would send it. If it has"
     " seen public data only, import a file with its weights alone (gossipd manual privacy)"
@@ -57,6 +60,7 @@ class ModelFiles:
         self._least_records = least_records
         self._model = model
         self.folder = folder
+        self.background: BackgroundCheckpoint | None = None  # the last one that was left pending
         self._posted_job = posted_job
         # The figures of a script's resumed checkpoint. The key is (round, checksum), so that they
         # apply only while the model has not changed.
@@ -116,11 +120,15 @@ class ModelFiles:
         model.earlier_rounds = trained - model.round
         return messages.Imported(path, model.round, trained, *accuracy_and_loss(evaluation))
 
-    def save(self, *, evaluates: bool = False) -> messages.CheckpointSaved:
+    def save(
+        self, *, evaluates: bool = False, in_background: bool = False
+    ) -> messages.CheckpointSaved:
         """Write a checkpoint, with the model's metrics if they are known. If `evaluates` is true,
         compute them first. This works in the middle of a round too; the exchange decides which
-        state of that round is saved.
+        state of that round is saved. With `in_background`, a large checkpoint is left pending.
         """
+        if self.background is not None:
+            self.background.wait()
         started = time.perf_counter()
         model = self._model
         evaluation = model.evaluate_if_changed() if evaluates else model.evaluation
@@ -133,18 +141,25 @@ class ModelFiles:
         if model.job.depends_on_freezing:
             meaning[FREEZING] = AS_RELEASED if model.job.model.freezes_as_released else BY_OUTPUTS
         finish_flag = {AWAITS_FINISH: torch.ones(1)} if model.awaits_finish else {}
-        path = checkpoint.save(
-            self.folder,
-            checkpoint.Checkpoint(
-                CheckpointMetadata(
-                    model.round, self._posted_job, model.layout.digest, model.trained
-                ),
-                model.exchange.state() | finish_flag,
-                meaning,
-            ),
+        tensors = model.exchange.state() | finish_flag
+        metadata = CheckpointMetadata(
+            model.round, self._posted_job, model.layout.digest, model.trained
         )
+        file = checkpoint.NewCheckpoint(
+            self.folder, checkpoint.Checkpoint(metadata, tensors, meaning)
+        )
+        is_large = sum(tensor.nbytes for tensor in tensors.values()) >= MIN_BACKGROUND_BYTES
+        is_pending = in_background and is_large
+        if not is_pending:
+            file.complete()
         seconds = time.perf_counter() - started
-        return messages.CheckpointSaved(str(path), model.round, seconds, model.figures(evaluation))
+        figures = model.figures(evaluation)
+        reply = messages.CheckpointSaved(str(file.path), model.round, seconds, figures)
+        if not is_pending:
+            return reply
+        is_streamed = isinstance(model.trainer, ScriptTrainer) and model.trainer.is_streamed
+        self.background = BackgroundCheckpoint(file, reply, is_streamed=is_streamed)
+        return self.background.outcome()
 
     def resume(self, earlier: tuple[tuple[str, str, bool], ...]) -> str:
         """Continue from this run's newest checkpoint, and return ''.

@@ -4,20 +4,23 @@ It saves every `checkpoint_every` rounds, and at least once a minute, also withi
 saves are further apart. But a job that sets `checkpoint_every` gets those saves at any cost.
 
 If the disk is full, the checkpoint is skipped and training continues. A script does not wait for
-its checkpoints: they are written while it takes the steps of the next round.
+its checkpoints: they are written while it takes the steps of the next round. A large checkpoint
+is then *pending*: the learner completes it in the background, and goes on with the exchange.
 """
 
 from __future__ import annotations
 
+import contextlib
+
 import trio
 
-from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Progress
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Job, Training
 from learner.metadata.model_figures import Figures
-from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
+from learner.protocol.messages import CheckCheckpoint, CheckpointSaved, SaveCheckpoint
 
 MAX_LOST_S = 60.0  # the most training that a crash loses, unless saves are costly
 # After a save that takes longer than CHEAP_S, the next one waits for SAVE_FACTOR times its
@@ -25,6 +28,7 @@ MAX_LOST_S = 60.0  # the most training that a crash loses, unless saves are cost
 CHEAP_S = 0.1
 SAVE_FACTOR = 20.0
 MAX_INTERVAL_S = 600.0
+CHECK_S = 0.25  # how often the learner is asked about a pending checkpoint
 
 
 class Checkpoints:
@@ -39,6 +43,9 @@ class Checkpoints:
         self._affordable_at = trio.current_time()
         # True if a save waits until the script has begun its next round.
         self._is_postponed = False
+        self._began = trio.current_time()  # the last save
+        self._is_pending = False
+        self._has_become_pending = trio.Event()
         # The metrics of the model in the newest checkpoint. After the learner has ended, an export
         # writes that model.
         self.metrics: Figures | None = None
@@ -58,8 +65,11 @@ class Checkpoints:
         every = self._job.training.checkpoint_every
         # Whether one of the last `span` rounds is a multiple of `checkpoint_every`.
         has_reached_multiple = completed is not None and completed % every < span
-        may_save = now >= self._affordable_at or every != Training().checkpoint_every
-        return (has_reached_multiple and may_save) or self._is_postponed or now > self._due_at
+        if self._is_postponed or (has_reached_multiple and every != Training().checkpoint_every):
+            return True
+        if self._is_pending:
+            return False
+        return (has_reached_multiple and now >= self._affordable_at) or now > self._due_at
 
     async def end_round(self, completed: int | None, *, span: int = 1) -> None:
         """Save a checkpoint if that is due. The arguments are as in `is_due`.
@@ -71,18 +81,21 @@ class Checkpoints:
             if self._job.trains_script and not self._is_postponed:
                 self._is_postponed = True
             else:
-                await self.save()
+                await self.save(in_background=True)
 
-    async def save(self, *, evaluates: bool = False) -> None:
+    async def save(self, *, evaluates: bool = False, in_background: bool = False) -> None:
         """Save the learner's state, with the model's metrics if they are known. If `evaluates` is
-        true, missing metrics are computed. A failure is only reported.
+        true, missing metrics are computed. A failure is only reported. With `in_background`, a
+        large checkpoint may still be pending when this returns.
 
         Before the first round, a training script's model is not saved: the owner may still replace
         the script by another script.
         """
+        if self._is_pending:
+            await self._ask(self._learner, CheckCheckpoint(waits=True))
         progress = self._local.progress
-        began = trio.current_time()
-        self._due_at = began + MAX_LOST_S
+        self._began = trio.current_time()
+        self._due_at = self._began + MAX_LOST_S
         self._is_postponed = False
         # `earlier` counts the rounds in which earlier runs have trained this model.
         trained_rounds = progress.position.round + progress.position.earlier
@@ -91,16 +104,36 @@ class Checkpoints:
         # Store the metrics of the last rounds soon, because a run that resumes from this checkpoint
         # does not repeat them.
         self._local.rounds.hurry()
+        await self._ask(self._learner, SaveCheckpoint(evaluates, in_background))
+
+    async def follow(self, learner: Learner) -> None:
+        """Learn the outcome of each pending checkpoint, until cancelled. These questions wait
+        behind other commands, so `learner` must not be watched for stalls."""
+        with contextlib.suppress(LearnerDied):  # the run notices that itself
+            while True:
+                await self._has_become_pending.wait()
+                self._has_become_pending = trio.Event()
+                await trio.sleep(CHECK_S)
+                if self._is_pending:
+                    await self._ask(learner, CheckCheckpoint())
+
+    async def _ask(self, learner: Learner, command: SaveCheckpoint | CheckCheckpoint) -> None:
+        progress = self._local.progress
         try:
-            saved, _ = await self._learner.call(SaveCheckpoint(evaluates), CheckpointSaved)
+            saved, _ = await learner.call(command, CheckpointSaved)
         except LearnerFailed as error:
             progress.checkpoint.error = Message.of(error)
             self._local.report("checkpoint.failed", {"reason": str(error)})
         else:
+            if saved.is_pending:
+                self._is_pending = True
+                self._has_become_pending.set()
+                return
             progress.checkpoint.round = saved.round
             progress.checkpoint.error = NO_MESSAGE
             self.metrics = saved.figures or None
-        duration_s = trio.current_time() - began
+        self._is_pending = False
+        duration_s = trio.current_time() - self._began
         interval_s = min(MAX_INTERVAL_S, SAVE_FACTOR * duration_s) if duration_s > CHEAP_S else 0.0
-        self._affordable_at = began + interval_s
-        self._due_at = began + max(MAX_LOST_S, interval_s)
+        self._affordable_at = self._began + interval_s
+        self._due_at = self._began + max(MAX_LOST_S, interval_s)

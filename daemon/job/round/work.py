@@ -163,7 +163,7 @@ class Work:
             await self._pause()
             self.paused_s += trio.current_time() - began
         if self._checkpoints.is_due():
-            await self._checkpoints.save()
+            await self._checkpoints.save(in_background=True)
 
     async def _pause(self) -> None:
         """Wait until the owner continues; a training script waits as well."""

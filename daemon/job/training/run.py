@@ -220,6 +220,7 @@ class Run:
         """
         self._nursery.start_soon(self._watched.watch)
         self._nursery.start_soon(self._owners.follow)
+        self._nursery.start_soon(self.checkpoints.follow, self._learner)
         if self._job.trains_script:
             self._nursery.start_soon(self._joint_choice.follow)
         try:

@@ -109,7 +109,7 @@ def test_a_full_disk_keeps_the_last_checkpoint_and_leaves_nothing_behind(
     assert newest(tmp_path)[0].metadata.round == 1
 
 
-def test_safetensors_tells_why_a_file_cannot_be_written(tmp_path):
+def test_an_error_tells_why_a_file_cannot_be_written(tmp_path):
     resource = pytest.importorskip("resource")
     large = Checkpoint(CheckpointMetadata(1, "{}", "layout", 1), {"weights": torch.zeros(50_000)})
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -117,6 +117,8 @@ def test_safetensors_tells_why_a_file_cannot_be_written(tmp_path):
     try:
         with pytest.raises(LearnerError, match=r"no space left \(File too large\)"):
             checkpoint.save(tmp_path, large)
+        with pytest.raises(LearnerError, match=r"no space left \(File too large\)"):
+            checkpoint.export_tensors(tmp_path / "model", large.tensors, None)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     assert list(tmp_path.iterdir()) == []

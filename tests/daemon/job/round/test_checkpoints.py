@@ -5,10 +5,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.round.checkpoints import MAX_LOST_S, Checkpoints
 from daemon.job.state.progress import Checkpoint, Position, Progress
 from learner.job.settings import Job, Model, Training
-from learner.protocol.messages import CheckpointSaved
+from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
 
 
 class Saver:
@@ -84,3 +85,56 @@ async def test_only_costly_checkpoints_of_the_default_are_further_apart(
         await trio.sleep(round_s)
         await made.end_round(round)
     assert learner.saved == saves
+
+
+class SlowDisk:
+    """A learner whose checkpoints are pending for 30 s."""
+
+    def __init__(self, error=None):
+        self.error = error
+        self.complete_at = 0.0
+
+    async def call(self, command, answer):
+        if isinstance(command, SaveCheckpoint):
+            assert trio.current_time() >= self.complete_at
+            self.complete_at = trio.current_time() + 30
+            waits = not command.in_background
+        else:
+            waits = command.waits
+        await trio.sleep_until(self.complete_at if waits else 0)
+        is_pending = trio.current_time() < self.complete_at
+        if self.error and not is_pending:
+            raise LearnerFailed("disk", self.error)
+        return CheckpointSaved("", 7, 0.0, is_pending=is_pending), b""
+
+
+def with_slow_disk(error=None):
+    progress = Progress(position=Position(round=1), checkpoint=Checkpoint(round=0))
+    events = []
+    local = SimpleNamespace(
+        progress=progress,
+        rounds=SimpleNamespace(hurry=lambda: None),
+        report=lambda kind, data: events.append(kind),
+    )
+    learner = SlowDisk(error)
+    return Checkpoints(local, learner, job=Job()), learner, progress.checkpoint, events
+
+
+@pytest.mark.parametrize("error", [None, "the disk is full"])
+async def test_a_pending_checkpoint_counts_only_when_it_is_complete(clock, error):
+    made, learner, shown, events = with_slow_disk(error)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(made.follow, learner)
+        await made.save(in_background=True)
+        await trio.sleep(29)
+        assert (shown.round, made.is_due(Training().checkpoint_every)) == (0, False)
+        await trio.sleep(2)
+        assert (shown.round, events) == ((0, ["checkpoint.failed"]) if error else (7, []))
+        nursery.cancel_scope.cancel()
+
+
+async def test_the_next_checkpoint_waits_for_the_outcome_of_a_pending_one(clock):
+    made, _, shown, _ = with_slow_disk()
+    await made.save(in_background=True)
+    await made.save(in_background=True)
+    assert shown.round == 7

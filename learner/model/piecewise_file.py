@@ -1,0 +1,147 @@
+"""Writes tensors to a safetensors file piece by piece, in any order and from several threads.
+
+The library writes all tensors in one call, so they would have to stand still or be copied until it
+returns. Here a caller has to wait only for the pieces that it is about to change. A tensor on a GPU
+needs the memory of one piece.
+
+The file has its header's length in PREFIX_BYTES, then the header as JSON, and then the values.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+import zlib
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
+from typing import BinaryIO
+
+import safetensors.torch
+import torch
+from torch import Tensor
+
+from learner.metadata.checkpoint_contents import ALIGNMENT_BYTES, METADATA, PIECE_BYTES
+from learner.metadata.checkpoint_metadata import PREFIX_BYTES
+from learner.model.fragments import Ranges
+
+PIECE_VALUES = 1 << 20
+
+
+@dataclass(slots=True)
+class _Piece:
+    """Some successive values of a tensor."""
+
+    values: Tensor | None  # a view; None once it is written
+    start: int  # its first index in the flat tensor
+    stop: int
+    offset: int  # in the file's values, in bytes
+    is_whole: bool  # whether its tensor has no other piece
+    lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def is_in(self, ranges: Ranges) -> bool:
+        return any(self.start < where.stop and where.start < self.stop for where in ranges)
+
+
+class PiecewiseFile:
+    """The contents of the file at `path`, which must exist."""
+
+    def __init__(
+        self, path: Path, tensors: Mapping[str, Tensor], longest_metadata: Mapping[str, str]
+    ) -> None:
+        """The header gets the room that `longest_metadata` needs."""
+        self._path = path
+        self._entries: dict[str, object] = {}
+        self._spans: dict[str, range] = {}  # of each tensor's bytes
+        self._pieces: list[_Piece] = []
+        self._error: OSError | None = None
+        offset = 0
+        # Wide types come first, so that all values are aligned.
+        for name in sorted(tensors, key=lambda name: (-tensors[name].itemsize, name)):
+            self._add(name, tensors[name], offset)
+            offset += tensors[name].nbytes
+        self._pieces.sort(key=lambda piece: piece.start)  # the order in which fragments change
+        header_bytes = len(self._header(longest_metadata))
+        self._header_bytes = header_bytes + -header_bytes % ALIGNMENT_BYTES
+
+    def _add(self, name: str, tensor: Tensor, offset: int) -> None:
+        self._spans[name] = range(offset, offset + tensor.nbytes)
+        self._entries[name] = {
+            "dtype": _name_of(tensor.dtype),
+            "shape": list(tensor.shape),
+            "data_offsets": [offset, offset + tensor.nbytes],
+        }
+        flat = tensor.detach().contiguous().view(-1)
+        for start in range(0, len(flat), PIECE_VALUES):
+            values = flat[start : start + PIECE_VALUES]
+            place = offset + start * flat.itemsize
+            is_whole = len(values) == len(flat)
+            self._pieces.append(_Piece(values, start, start + len(values), place, is_whole))
+
+    def write_values(self, ranges: Ranges | None = None) -> None:
+        """Write all values that are not written yet. With `ranges`, write only these indices of the
+        large tensors, and the small tensors. They may be changed afterwards.
+
+        An error does not concern a caller who only wants to change them, so `checksums` raises it.
+        """
+        pieces = [
+            piece
+            for piece in self._pieces
+            if piece.values is not None
+            and (ranges is None or piece.is_whole or piece.is_in(ranges))
+        ]
+        if not pieces:
+            return
+        try:
+            with self._path.open("r+b") as file:
+                for piece in pieces:
+                    self._write(piece, file)
+        except OSError as error:
+            self._error = error
+            self._pieces = []  # frees the tensors
+
+    def _write(self, piece: _Piece, file: BinaryIO) -> None:
+        with piece.lock:
+            if piece.values is None:
+                return
+            file.seek(PREFIX_BYTES + self._header_bytes + piece.offset)
+            # A single value counts as contiguous with any stride, which `view` would refuse.
+            values = piece.values.cpu().as_strided((len(piece.values),), (1,))
+            file.write(values.view(torch.uint8).numpy().data)
+            file.flush()
+            piece.values = None
+
+    def checksums(self) -> dict[str, int]:
+        """Complete the values, and return each tensor's CRC-32. Raises OSError.
+
+        A CRC needs its bytes in order, so they are read from the file.
+        """
+        self.write_values()
+        if self._error is not None:
+            raise self._error
+        checksums = dict.fromkeys(self._spans, 0)
+        with self._path.open("rb") as file:
+            file.seek(PREFIX_BYTES + self._header_bytes)
+            for name, span in self._spans.items():
+                for left in range(len(span), 0, -PIECE_BYTES):
+                    checksums[name] = zlib.crc32(file.read(min(left, PIECE_BYTES)), checksums[name])
+        return checksums
+
+    def write_header(self, metadata: Mapping[str, str]) -> None:
+        """Raises OSError."""
+        header = self._header(metadata).ljust(self._header_bytes)
+        assert len(header) == self._header_bytes
+        with self._path.open("r+b") as file:
+            file.write(len(header).to_bytes(PREFIX_BYTES, "little") + header)
+
+    def _header(self, metadata: Mapping[str, str]) -> bytes:
+        header = {METADATA: dict(sorted(metadata.items())), **self._entries}
+        return json.dumps(header, separators=(",", ":")).encode()
+
+
+@cache
+def _name_of(dtype: torch.dtype) -> str:
+    """Ask the library what it calls a type."""
+    file = safetensors.torch.save({"any": torch.zeros(1, dtype=dtype)})
+    return str(json.loads(file[PREFIX_BYTES : -dtype.itemsize])["any"]["dtype"])
