@@ -60,9 +60,9 @@ from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store, StoreFailed
 from daemon.unused_bases import keep_bases_tidy
 from daemon.version import VERSION
+from gossipd.system.scratch import Scratch
 from gossipd.system.signals import ignore_scheduler_warning
 from learner.job.settings import Job
-from learner.protocol.scratch import Scratch
 from learner.protocol.shared_memory import Pools
 from learner.sandbox.confinement import Reach
 from learner.schema import SchemaError

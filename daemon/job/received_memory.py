@@ -10,8 +10,8 @@ from daemon.job.best.candidate_files import STREAM as CANDIDATE
 from daemon.job.exchange.inbox import MODEL
 from daemon.job.merging.exchange import STREAM as MERGE
 from daemon.job.scripts.missed_runs import STREAM as EARLIER_RUN
-from learner.protocol.scratch import Scratch
-from learner.protocol.shared_memory import Pools
+from gossipd.system.scratch import Scratch
+from learner.protocol.shared_memory import Pools, allocate_to_give
 from learner.slices.events import STATE
 
 DOWNLOADS = (MODEL, STATE, CANDIDATE, EARLIER_RUN, MERGE)  # the first words of their streams
@@ -22,5 +22,5 @@ def allocate_received(
 ) -> memoryview:
     """The overlay's `Allocate`. Raises OSError without enough memory."""
     if stream.partition(" ")[0] in DOWNLOADS and scratch.prefers_file(size_bytes):
-        return scratch.allocate(size_bytes)
+        return allocate_to_give(size_bytes, scratch)
     return pools.allocate(size_bytes, scope)

@@ -14,12 +14,10 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import errno
 import mmap
 import os
 import sys
 import tempfile
-from pathlib import Path
 
 # conda's builds of Python lack these constants of Linux and os.memfd_create, so libc is called.
 MFD_CLOEXEC = 1
@@ -60,25 +58,6 @@ def new_segment(size_bytes: int) -> int:
         os.ftruncate(descriptor, size_bytes)
         fcntl.fcntl(descriptor, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL)
         return descriptor
-
-
-def new_segment_on_disk(folder: Path, size_bytes: int) -> int:
-    """Like `new_segment`, but as a file without a name in `folder`. Raises OSError, also on other
-    systems than Linux, whose segments are files anyway.
-
-    The space is reserved, because a full disk would kill a process that writes to the mapping
-    (SIGBUS). `os.posix_fallocate` is not used: where a file system cannot reserve space, it writes
-    to every block, which may take minutes.
-    """
-    if sys.platform != "linux":
-        raise OSError(errno.ENOTSUP, os.strerror(errno.ENOTSUP))
-    else:
-        libc = ctypes.CDLL(None, use_errno=True)
-        reserve = getattr(libc, "fallocate64", None) or libc.fallocate  # musl has only the latter
-        with tempfile.TemporaryFile(dir=folder) as file:
-            if reserve(file.fileno(), 0, ctypes.c_int64(0), ctypes.c_int64(size_bytes)):
-                raise OSError(number := ctypes.get_errno(), os.strerror(number))
-            return os.dup(file.fileno())
 
 
 def copy_to_new_segment(view: memoryview) -> int:

@@ -27,6 +27,7 @@ from dataclasses import dataclass, field, replace
 import torch
 from torch import Tensor
 
+from gossipd.system.scratch import IN_MEMORY, Scratch
 from gossipd.tasks.task import Task
 from learner.aggregation.pieces import write
 from learner.algorithms.base import Algorithm
@@ -39,7 +40,6 @@ from learner.exchange.interface import WeightedMessage
 from learner.job.settings import Job
 from learner.model.passing_copies import empty_row
 from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Judged
-from learner.protocol.scratch import IN_MEMORY, Scratch
 from learner.training.evaluation import Evaluation, losses
 from learner.training.objective import Objective
 

@@ -19,6 +19,7 @@ from functools import cached_property
 import torch
 from torch import Tensor
 
+from gossipd.system.scratch import IN_MEMORY, Scratch
 from learner.algorithms.base import Algorithm, is_built_in
 from learner.algorithms.joint import JointMean, digest_of, joined_digest, joint_round_of
 from learner.algorithms.scaffold_state import SharedState
@@ -26,7 +27,6 @@ from learner.exchange.planned_messages import MessageFields
 from learner.job.streaming import WHOLE, Fragment
 from learner.kernels.blocks import Floats
 from learner.model.passing_copies import copy_row
-from learner.protocol.scratch import IN_MEMORY, Scratch
 from learner.slices.history import fragments_in
 
 
@@ -112,6 +112,9 @@ class JointModel:
     def found(self) -> None:
         """Make the model before this turn the joint one. After whole models, `dpsgd` has not kept
         that model, so the current one stands in for it."""
+        has_start_of_turn = self.arithmetic.shared.start is not None and not self._may_be_shared
+        if has_start_of_turn:  # `scaffold` has copied it into memory
+            self.set_aside()
         self._ensure_start()
         self._weights_of_digest = None
 

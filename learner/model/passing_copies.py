@@ -1,4 +1,4 @@
-"""Tensors for passing copies of a whole model. Large ones are files (`learner.protocol.scratch`).
+"""Tensors for passing copies of a whole model. Large ones are files (`gossipd.system.scratch`).
 
 A tensor that is rewritten in every turn does not belong here, because it would keep the disk busy.
 """
@@ -8,8 +8,8 @@ from __future__ import annotations
 import torch
 from torch import Tensor
 
+from gossipd.system.scratch import Scratch
 from learner.model.fragments import Ranges
-from learner.protocol.scratch import Scratch
 
 
 def empty_row(scratch: Scratch, count: int, dtype: torch.dtype = torch.float32) -> Tensor:

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
+from gossipd.system.scratch import Scratch
 from gossipd.system.shared_memory import (
     discard_contents,
     map_memory,
@@ -41,7 +42,7 @@ class Segment:
     memory: mmap.mmap
     descriptor: int | None = None  # None if the other process owns the segment, or if it is closed
     number: int = field(default_factory=lambda: next(_numbers))  # unique in its own process
-    # Whether the other process must return the segment. If not, it may keep it (`map_to_give`).
+    # Whether the other process must return the segment, or may keep it (`allocate_to_give`).
     is_lent: bool = True
 
 
@@ -136,10 +137,15 @@ class Pools:
         return (pools[0] if len(pools) == 1 else Pool()).allocate(size_bytes)
 
 
-def map_to_give(descriptor: int, size_bytes: int) -> memoryview:
-    """Map a new segment that the other process may keep, and take over its descriptor. Sending the
-    view or its beginning needs no copy. Raises OSError."""
-    segment = map_segment(descriptor, size_bytes)
+def allocate_to_give(size_bytes: int, scratch: Scratch) -> memoryview:
+    """Return writable memory for a passing copy, which the other process may keep.
+
+    Sending the view or its beginning needs no further copy, and the caller must not change it
+    afterwards. Raises OSError without enough memory.
+    """
+    if size_bytes < SHARED_BYTES:
+        return memoryview(bytearray(size_bytes))
+    segment = map_segment(scratch.new_segment(size_bytes), size_bytes)
     segment.is_lent = False
     return lease(segment, _close)
 
@@ -195,7 +201,7 @@ def segment_of(view: memoryview) -> Segment | None:
 
 
 def segment_to_give(view: memoryview) -> Segment | None:
-    """Return the segment of `map_to_give` that begins with this view, or None."""
+    """Return the segment of `allocate_to_give` that begins with this view, or None."""
     memory: Any = view.obj
     if not isinstance(memory, Lease) or memory.segment.is_lent or view.readonly:
         return None

@@ -19,6 +19,7 @@ from pathlib import Path
 from torch import Tensor
 
 from gossipd.script.transport.handshake import Hello
+from gossipd.system.scratch import Scratch
 from learner.aggregation.mean import finite_rows
 from learner.errors import LearnerError
 from learner.job.settings import Job
@@ -26,7 +27,6 @@ from learner.metadata.checkpoint_contents import TRAINING_STATE
 from learner.metadata.final_weights import RECEIVED, VALUE_BYTES, WEIGHTS_KEY, read_received
 from learner.model import checkpoint
 from learner.model.passing_copies import copy_row
-from learner.protocol.scratch import Scratch
 from learner.questions import RepairCheckpoint
 from learner.script.run_model import RunModel
 from learner.script.shared_model import layout_of, stored_layout

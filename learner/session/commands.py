@@ -22,6 +22,7 @@ import torch
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.private import Secret
 from gossipd.script.model import frozen
+from gossipd.system.scratch import Scratch
 from learner import algorithms
 from learner.algorithms.by_clock import RoundClock
 from learner.algorithms.finishing import Finishes, finish
@@ -46,7 +47,6 @@ from learner.model.vector import Layout
 from learner.privacy import budget
 from learner.protocol import messages, tensors
 from learner.protocol.channel import Received
-from learner.protocol.scratch import Scratch
 from learner.protocol.shared_memory import Pool
 from learner.protocol.slices import SliceCommand
 from learner.protocol.sums import SumCommand

@@ -13,6 +13,7 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
+from gossipd.system.scratch import Scratch
 from learner.aggregation.mean import finite_rows
 from learner.aggregation.rules import average_of
 from learner.errors import LearnerError
@@ -24,7 +25,7 @@ from learner.model.disk_copy import DiskCopy
 from learner.model.passing_copies import empty_row
 from learner.protocol import messages
 from learner.protocol.channel import Received
-from learner.protocol.scratch import Scratch
+from learner.protocol.shared_memory import allocate_to_give
 from learner.session.local_model import LocalModel, accuracy_and_loss
 
 logger = logging.getLogger("learner")
@@ -94,7 +95,7 @@ class Joining:
         """Copy the model for the daemon, which keeps these bytes while the model changes."""
         model = self._model
         x = model.trainer.x
-        data = model.scratch.allocate(x.nbytes)
+        data = allocate_to_give(x.nbytes, model.scratch)
         copy = torch.frombuffer(data, dtype=torch.float32)[None].copy_(x)
         if weights is not None:
             ranges = model.algorithm.exchanged_ranges

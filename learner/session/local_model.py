@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager
 
 from torch import Tensor
 
+from gossipd.system.scratch import Scratch
 from learner.aggregation.mean import exact_sum
 from learner.aggregation.pieces import Vector
 from learner.algorithms.base import Algorithm
@@ -18,7 +19,6 @@ from learner.metadata.model_figures import Figures
 from learner.model import fragments
 from learner.model.passing_copies import copy_row
 from learner.protocol.messages import RunLocal, Scores
-from learner.protocol.scratch import Scratch
 from learner.script.trainer import ScriptTrainer
 from learner.session.figures import figures_of, last_chosen_on
 from learner.training.evaluation import Evaluation, scored, scoring_of, with_dead_units

@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.correction.gradients import GradientCorrection, WholeTurnCorrection
@@ -44,6 +45,7 @@ from gossipd.script.transport.fragments import Fragments
 from gossipd.script.transport.requests import Leg, Turn
 from gossipd.script.turns.joint_model import ScoreCheck, fingerprint_of
 from gossipd.script.turns.loan import Loans
+from gossipd.system.scratch import Scratch
 
 if TYPE_CHECKING:
     import torch
@@ -369,7 +371,9 @@ class Handover:
     def showing(self, attachment: Attachment, vector: memoryview | None) -> Iterator[None]:
         """Load another model for this block, and restore the script's weights afterwards."""
         buffers = attachment.welcome.exchanges_buffers
-        own = None if vector is None else memoryview(bytearray(vector.nbytes))
+        stored_in = attachment.welcome.personal_folder  # which is in the run's folder
+        scratch = Scratch(Path(stored_in).parent if stored_in else None)
+        own = None if vector is None else scratch.allocate(vector.nbytes)
         self._weights.write(own, buffers=buffers)
         self._weights.replace(vector, buffers=buffers)
         loaded = self.loaded

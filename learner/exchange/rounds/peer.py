@@ -18,6 +18,7 @@ from contextlib import AbstractContextManager, nullcontext
 import torch
 from torch import Tensor
 
+from gossipd.system.scratch import IN_MEMORY, Scratch
 from learner.aggregation.pieces import Vector, dense, first_row
 from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm, is_built_in, takes_steps
@@ -44,7 +45,6 @@ from learner.job.forms import CopyForm, Form, MinusOwnEarlier, Whole
 from learner.model.fragments import take_to_cpu
 from learner.protocol.channel import Received
 from learner.protocol.messages import Encode, Meet, Message, Mix, OfferMerge, RunLocal
-from learner.protocol.scratch import IN_MEMORY, Scratch
 from learner.protocol.shared_memory import Pool
 from learner.protocol.slices import EntryLayout
 from learner.protocol.sums import SumCommand

@@ -11,12 +11,13 @@ from itertools import accumulate
 
 import torch
 
+from gossipd.system.scratch import Scratch
 from learner.aggregation.mean import finite_rows
 from learner.algorithms.joint import digest_of, joined_digest
 from learner.algorithms.scaffold_state import SharedState
 from learner.errors import LearnerError
 from learner.protocol.channel import Buffer
-from learner.protocol.scratch import Scratch
+from learner.protocol.shared_memory import allocate_to_give
 from learner.slices.history import fragments_in
 from learner.training.local_training import CORRECTION_DTYPE
 
@@ -41,7 +42,7 @@ def encode(
             break
         parts.append(tensor.to("cpu", dtype).flatten().view(torch.uint8))
     parts.append(torch.tensor(list(trailer), dtype=torch.uint8))
-    data = scratch.allocate(sum(map(len, parts)))
+    data = allocate_to_give(sum(map(len, parts)), scratch)
     torch.cat(parts, out=torch.frombuffer(data, dtype=torch.uint8))
     return data
 

@@ -6,15 +6,15 @@ import sys
 
 import pytest
 
-from learner.protocol import scratch
+from gossipd.system import scratch
+from gossipd.system.scratch import IN_MEMORY, Scratch
 from learner.protocol.loans import Loans
-from learner.protocol.scratch import IN_MEMORY, Scratch
-from learner.protocol.shared_memory import SHARED_BYTES, close_all, segment_of
+from learner.protocol.shared_memory import SHARED_BYTES, allocate_to_give, close_all, segment_of
 
 
 def test_the_receiver_gets_the_copy_itself_and_the_sender_keeps_nothing():
     sender = Loans()
-    copy = IN_MEMORY.allocate(SHARED_BYTES)
+    copy = allocate_to_give(SHARED_BYTES, IN_MEMORY)
     copy[:] = b"x" * SHARED_BYTES
     segment = segment_of(copy)
     notes, _, descriptors = sender.send([copy])
@@ -41,7 +41,7 @@ def is_file_in(folder, copy):
 
 
 def test_only_the_beginning_of_a_copy_passes_as_it_is():
-    copy = IN_MEMORY.allocate(SHARED_BYTES + 1)
+    copy = allocate_to_give(SHARED_BYTES + 1, IN_MEMORY)
     beginning = passed(copy[:-1])
     end = passed(copy[1:])
     copy[1] = 7
@@ -52,21 +52,21 @@ def test_only_the_beginning_of_a_copy_passes_as_it_is():
 @on_linux
 def test_a_large_copy_is_a_file_without_a_name(tmp_path, monkeypatch):
     monkeypatch.setattr(scratch, "SPARE_BYTES", 0)
-    assert is_file_in(tmp_path, Scratch(tmp_path).allocate(scratch.MIN_FILE_BYTES))
-    assert not is_file_in(tmp_path, Scratch(tmp_path).allocate(scratch.MIN_FILE_BYTES - 1))
+    assert is_file_in(tmp_path, allocate_to_give(scratch.MIN_FILE_BYTES, Scratch(tmp_path)))
+    assert not is_file_in(tmp_path, allocate_to_give(scratch.MIN_FILE_BYTES - 1, Scratch(tmp_path)))
     assert not list(tmp_path.iterdir())
 
 
 @on_linux
 def test_a_copy_leaves_the_last_of_the_disk_alone(tmp_path, monkeypatch):
     monkeypatch.setattr(scratch, "SPARE_BYTES", shutil.disk_usage(tmp_path).total)
-    assert not is_file_in(tmp_path, Scratch(tmp_path).allocate(scratch.MIN_FILE_BYTES))
+    assert not is_file_in(tmp_path, allocate_to_give(scratch.MIN_FILE_BYTES, Scratch(tmp_path)))
 
 
 @on_linux
 def test_a_joint_state_of_a_billion_weights_passes():
     """Its pages are not touched, so it takes no memory."""
-    copy = IN_MEMORY.allocate(8 * 10**9 + 100)
+    copy = allocate_to_give(8 * 10**9 + 100, IN_MEMORY)
     copy[-101] = 7
     received = passed(copy[:-100])
     assert (len(received), received[-1]) == (8 * 10**9, 7)
