@@ -51,11 +51,22 @@ def usable_cores() -> int:
 
 def usable_memory_bytes() -> int:
     """Return this machine's memory, or the lower limit of this process's container or service."""
+    limits = [] if sys.platform == "win32" else [limit for _, limit in _memory_limits(CGROUPS)]
+    return min([physical_memory_bytes(), *limits])
+
+
+def physical_memory_bytes() -> int:
+    """Return this machine's memory, whatever the limits of this process are."""
     if sys.platform == "win32":
         return _windows_memory()[0]
     else:
-        limits = [limit for _, limit in _memory_limits(CGROUPS)]
-        return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *limits])
+        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+
+def swap_bytes() -> float:
+    """Return the size of the swap space. It is infinite if it is not known, as on macOS and
+    Windows, where it grows on demand."""
+    return 1024 * _read_counters(MEMINFO).get("SwapTotal:", math.inf)
 
 
 def free_memory_bytes() -> int:

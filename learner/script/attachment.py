@@ -16,11 +16,12 @@ from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.metadata.final_weights import RECEIVED
 from learner.model.fragments import Ranges
-from learner.script import candidates, folder, personal
+from learner.script import candidates, folder, needs, personal
 from learner.script.finished_runs import load_finished_run
 from learner.script.greeting import check_hello, make_welcome, warnings_for
 from learner.script.run_model import RunModel
 from learner.script.server import NO_SCRIPT, ScriptServer
+from learner.script.shared_model import layout_of
 
 WEIGHTS_REPLACED = "this script's weights are replaced by the model that this peer has in the run"
 NO_FOLDER = "this model cannot be exported as a folder: the daemon cannot store its files ({})"
@@ -72,6 +73,7 @@ class AttachedScript:
         self._replaces_model = True
         self._finish_reason = ""  # set once the job is finished
         self._last_evaluation_problem = ""
+        self._needs = ""  # what the first script of a large model is told about memory and disk
         self.server = ScriptServer(
             path, self._greet, self._keep_archive, run=run.name, give_earlier=self._give_earlier
         )
@@ -109,6 +111,7 @@ class AttachedScript:
             elif not model.has_weights and server.take("ready"):
                 if all(finite_rows(model.memory.x)):
                     model.has_weights = True
+                    self._say_needs()
                 else:
                     self.tell("refuse", NOT_FINITE)
 
@@ -121,6 +124,7 @@ class AttachedScript:
     def _greet(self, hello: Hello) -> tuple[Welcome, Sequence[int]]:
         """Return the welcome and the shared memory's descriptors. Raises LearnerError to refuse."""
         check_hello(self._job, hello)
+        statement = self._check_room(hello)
         memory = self._model.admit(hello)
         # `admit` returns new memory only to a script that trains more layers.
         has_grown = memory is not self._model.memory
@@ -135,6 +139,7 @@ class AttachedScript:
         self.grows = False
         self._replaces_model = True
         self._last_evaluation_problem = ""
+        self._needs = statement
         self.warnings = warnings_for(self._job, hello)
         if self._model.has_weights:
             self.warnings.append(WEIGHTS_REPLACED)
@@ -143,6 +148,29 @@ class AttachedScript:
         except OSError as error:
             self.warnings.append(NO_PERSONAL.format(error.strerror or error))
         return welcome, descriptors
+
+    def _check_room(self, hello: Hello) -> str:
+        """Before a large model's run begins here, return a statement of its needs; else ''. Raises
+        LearnerError (script) if it cannot fit."""
+        job = self._job
+        weights = layout_of(hello, buffers=False).trained
+        if self._model.has_weights or weights < needs.MIN_WEIGHTS:
+            return ""
+        welcome = make_welcome(job, hello, part=self._part, needs_weights=True)
+        costs = needs.CORRECTED if welcome.corrects_gradients else needs.AVERAGED
+        if not job.training.rounds:
+            costs = needs.UNTRAINED
+        room = needs.Room.at(self._run)
+        if reason := needs.why_no_room(weights, costs, room):
+            raise LearnerError("script", reason)
+        may_stream = "fragment" in welcome.segment_names
+        return needs.describe_needs(weights, costs, room, may_stream=may_stream)
+
+    def _say_needs(self) -> None:
+        """Unlike the warnings, this does not wait for the first turn, which may come late."""
+        if self._needs:
+            with contextlib.suppress(LearnerError):  # the script has just ended
+                self.server.send("say", reason=self._needs)
 
     def _welcome(self, hello: Hello, run: str, model: RunModel, *, needs_weights: bool) -> Welcome:
         welcome = make_welcome(self._job, hello, part=self._part, needs_weights=needs_weights)

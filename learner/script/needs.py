@@ -1,0 +1,123 @@
+"""Tells a script's owner what memory and disk a large model will need, and refuses what cannot fit.
+
+The needs depend on the plan, which is not known yet. So there are two figures. The *usual* need is
+measured (`benchmarks.real_size`, `benchmarks.large_model`), and is only shown. The *least* need is
+what every plan certainly takes. Only that is a reason to refuse, and only if no other program could
+make room for it.
+"""
+
+from __future__ import annotations
+
+import math
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+from gossipd.messages import NO_MESSAGE, Message
+from gossipd.quantities import data_size
+from gossipd.script.transport.segments import BYTES_PER_VALUE
+from gossipd.system import machine
+
+MIN_WEIGHTS = 30_000_000  # a smaller model needs less than a gigabyte, which is not worth a line
+# Of disk, in bytes a weight: the best model, one candidate, and a download of the joint state.
+OTHER_FILES_BYTES = 16
+CHECKPOINTS = 3  # two are kept while the next one is written
+
+LESS_MEMORY = "Freeze layers, train adapters (LoRA), or use a machine with more memory"
+MORE_DISK = "Free some space (gossipctl model list), or start gossipd with another --data-dir"
+
+
+@dataclass(frozen=True, slots=True)
+class Costs:
+    """An algorithm's bytes for each weight, beside the script's own."""
+
+    streamed: int
+    not_streamed: int  # with one partner
+    least_in_learner: int  # which count towards the daemon's limit, unlike what the script writes
+    checkpoint: int
+
+
+# Whatever its plan, `scaffold` writes the lookahead and the correction, 2 bytes each. It also has
+# the remainder and the last tracker, or else the start and the momentum, 4 and 2 bytes.
+CORRECTED = Costs(streamed=26, not_streamed=34, least_in_learner=10, checkpoint=14)
+AVERAGED = Costs(streamed=14, not_streamed=16, least_in_learner=0, checkpoint=8)
+UNTRAINED = Costs(streamed=4, not_streamed=4, least_in_learner=0, checkpoint=4)
+
+
+@dataclass(frozen=True, slots=True)
+class Room:
+    """What this peer has, in bytes."""
+
+    free_memory: int
+    machine_memory: float  # all of it, with the swap space
+    allowed_memory: float  # the same within the limit of the daemon's container or service
+    free_disk: float
+
+    @classmethod
+    def at(cls, folder: Path) -> Room:
+        """`folder` is for the run's checkpoints, and need not exist yet."""
+        swap_bytes = machine.swap_bytes()
+        return cls(
+            free_memory=machine.free_memory_bytes(),
+            machine_memory=machine.physical_memory_bytes() + swap_bytes,
+            allowed_memory=machine.usable_memory_bytes() + swap_bytes,
+            free_disk=_free_disk(folder),
+        )
+
+
+def _free_disk(folder: Path) -> float:
+    for place in (folder, *folder.parents):
+        try:
+            usage = shutil.disk_usage(place)
+        except OSError:
+            continue
+        return usage.free if usage.total else math.inf  # some file systems tell nothing
+    return math.inf
+
+
+def why_no_room(weights: int, costs: Costs, room: Room) -> Message:
+    """Say why a model of so many exchanged weights cannot be trained; NO_MESSAGE if it may fit."""
+    model_bytes = BYTES_PER_VALUE * weights
+    learner_bytes = costs.least_in_learner * weights
+    subject = f"its {weights:,} weights need at least"
+    if model_bytes + learner_bytes > room.machine_memory:
+        return Message(
+            f"{subject} {data_size(model_bytes + learner_bytes)} of memory beside the script, and"
+            f" this machine has {data_size(room.machine_memory)}.",
+            LESS_MEMORY,
+        )
+    if learner_bytes > room.allowed_memory:
+        return Message(
+            f"{subject} {data_size(learner_bytes)} of memory in the daemon, whose container or"
+            f" service allows {data_size(room.allowed_memory)}.",
+            "Raise that limit, freeze layers, or train adapters (LoRA)",
+        )
+    if model_bytes > room.free_disk:
+        return Message(
+            f"{subject} {data_size(model_bytes)} of disk for one checkpoint, and the daemon's data"
+            f" directory has {data_size(room.free_disk)} free.",
+            MORE_DISK,
+        )
+    return NO_MESSAGE
+
+
+def describe_needs(weights: int, costs: Costs, room: Room, *, may_stream: bool) -> str:
+    """State the usual needs, with a warning if less is free."""
+    most_bytes = costs.not_streamed * weights
+    usual_bytes = costs.streamed * weights if may_stream else most_bytes
+    disk_bytes = (CHECKPOINTS * costs.checkpoint + OTHER_FILES_BYTES) * weights
+    memory = f"{data_size(usual_bytes)} of memory beside the script"
+    if usual_bytes < most_bytes:
+        memory += f" ({data_size(most_bytes)} without streaming)"
+    text = f"this run needs about {memory}, and {data_size(disk_bytes)} of disk"
+    if usual_bytes > room.free_memory:
+        text += (
+            f". WARNING: only {data_size(room.free_memory)} of memory are free, so the system may"
+            f" end the run. {LESS_MEMORY}"
+        )
+    if disk_bytes > room.free_disk:
+        text += (
+            f". WARNING: only {data_size(room.free_disk)} of disk are free, so checkpoints may"
+            f" fail. {MORE_DISK}"
+        )
+    return text

@@ -1,0 +1,131 @@
+"""What a learner does for a large model. Here, every model counts as large."""
+
+import math
+import re
+import sys
+from dataclasses import replace
+
+import pytest
+from torch import nn
+
+import gossipd
+from gossipd.script.protocol import Refused
+from gossipd.system import scratch
+from learner.job.plans import Turn
+from learner.job.streaming import Fragment
+from learner.protocol import shared_memory
+from learner.protocol.messages import Failed, RunLocal, Snapshot
+from learner.protocol.slices import FoundHistory, GiveJointState, TakeJointState
+from learner.script import needs
+from learner.script.needs import AVERAGED, CORRECTED, Room, describe_needs, why_no_room
+from tests.gossipd.test_background_checkpoints import train
+from tests.gossipd.test_streamed_turns import JOB, ask, exchange, final_model
+
+BILLION = 10**9
+AMPLE = Room(free_memory=10**12, machine_memory=1e12, allowed_memory=1e12, free_disk=1e12)
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="other systems' segments are files")
+
+
+def use_files(monkeypatch):
+    """Returns a list that gets the size of each passing copy on the disk."""
+    sizes = []
+    new_file = scratch._new_file
+
+    def note(folder, size_bytes):
+        sizes.append(size_bytes)
+        return new_file(folder, size_bytes)
+
+    monkeypatch.setattr(scratch, "_new_file", note)
+    monkeypatch.setattr(scratch, "MIN_FILE_BYTES", 1)
+    monkeypatch.setattr(scratch, "SPARE_BYTES", 0)
+    monkeypatch.setattr(shared_memory, "SHARED_BYTES", 1)
+    return sizes
+
+
+@on_linux
+def test_copies_in_files_give_the_same_model(folder, training, monkeypatch):
+    fragments = (4, 4, 1, 1, 8, 4)
+    _, expected = final_model(folder, training, train, fragments=fragments)
+    sizes = use_files(monkeypatch)
+    _, joint = final_model(folder, training, train, fragments=fragments)
+    assert joint.equal(expected)
+    # The first joint weights; these and the momentum for the whole turns; the last momentum; and
+    # the snapshot.
+    assert [round(size / len(joint)) for size in sizes] == [4, 4, 2, 2, 4]
+
+
+@on_linux
+def test_a_joint_state_is_given_and_taken_through_files(learner, training, monkeypatch):
+    sizes = use_files(monkeypatch)
+    script = training(train)
+    weights = learner.configure(rounds=5, **JOB).values // 2
+    ask(learner, RunLocal(1, turn=Turn()))
+    ask(learner, FoundHistory())
+    exchange(learner, 1, Fragment())
+    digest = learner.ask_bytes(RunLocal(2, turn=Turn()))[0].reference_digest
+    sizes.clear()
+    state = ask(learner, GiveJointState(digest, b""))
+    assert sizes == [len(state)]
+    assert len(state) > 7 * weights
+    command = TakeJointState(digest, keeps_turn=True, own_share=0.0)
+    assert isinstance(learner.ask_bytes(command, bytes(len(state)))[0], Failed)
+    ask(learner, command, state)
+    assert ask(learner, GiveJointState(digest, b"")) == state
+    learner.finish()
+    script.ended()
+
+
+@pytest.mark.parametrize(
+    ("room", "costs", "words"),
+    [
+        (
+            {"machine_memory": 13.9e9},
+            CORRECTED,
+            "at least 14.0 GB of memory .* has 13.9 GB. Freeze",
+        ),
+        ({"allowed_memory": 8e9}, CORRECTED, "at least 10.0 GB .* allows 8.0 GB. Raise that limit"),
+        ({"machine_memory": 2e9}, AVERAGED, "at least 4.0 GB of memory"),
+        ({"free_disk": 3e9}, AVERAGED, "at least 4.0 GB of disk .* has 3.0 GB free. Free some"),
+        ({"machine_memory": 14e9, "allowed_memory": 10e9, "free_disk": 4e9}, CORRECTED, "^$"),
+        ({"free_memory": 0}, CORRECTED, "^$"),  # other programs may end
+        ({"machine_memory": math.inf, "allowed_memory": math.inf}, CORRECTED, "^$"),
+    ],
+)
+def test_only_what_cannot_fit_is_refused(room, costs, words):
+    assert re.search(words, str(why_no_room(BILLION, costs, replace(AMPLE, **room))))
+
+
+def test_the_needs_come_with_a_warning_if_less_is_free():
+    text = describe_needs(BILLION, CORRECTED, AMPLE, may_stream=True)
+    assert re.fullmatch(r"this run needs about \S+ GB of memory .* without streaming.* disk", text)
+    tight = replace(AMPLE, free_memory=15 * BILLION, free_disk=20e9)
+    text = describe_needs(BILLION, CORRECTED, tight, may_stream=False)
+    assert "streaming" not in text
+    assert "only 15.0 GB of memory are free" in text
+    assert "only 20.0 GB of disk are free" in text
+
+
+def test_a_refused_script_keeps_its_model_and_may_come_again(learner, training, monkeypatch, capfd):
+    rooms = [AMPLE, replace(AMPLE, free_disk=10)]
+    monkeypatch.setattr(needs, "MIN_WEIGHTS", 0)
+    monkeypatch.setattr(Room, "at", lambda folder: rooms.pop())
+    model = nn.Linear(30, 1, bias=False)
+    first_weights = model.weight.detach().clone()[0]
+
+    def attach_twice():
+        with pytest.raises(Refused, match="its 30 weights need at least 120 B of disk"):
+            gossipd.attach(model)
+        gossipd.attach(model)
+
+    script = training(attach_twice)
+    learner.configure()
+    assert learner.ask(Snapshot())[1].equal(first_weights)
+    learner.finish()
+    script.ended()
+    assert capfd.readouterr().err.count("this run needs about") == 1
+
+
+def test_the_room_is_measured_before_the_runs_folder_exists(tmp_path):
+    room = Room.at(tmp_path / "checkpoints" / "1-abc")
+    assert 0 < room.free_memory <= room.allowed_memory <= room.machine_memory
+    assert 0 < room.free_disk < math.inf
