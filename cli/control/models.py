@@ -196,7 +196,7 @@ def _write_model(target: Target, arguments: Arguments) -> None:
         if arguments.own or is_folder(arguments.file):
             raise ControlError(REFUSED, "--personal needs a file, and neither --home nor --alone")
         which_model["personal"] = True
-    long_timeout_target = _with_long_timeout(target, arguments)
+    long_timeout_target = _for_transfer(target, arguments)
     file = Path(arguments.file)
     if arguments.own and chosen_run(arguments):
         raise ControlError(REFUSED, "--home and --alone are for the current run; leave out RUN")
@@ -206,11 +206,10 @@ def _write_model(target: Target, arguments: Arguments) -> None:
         _check_replaceable(file)
 
     def ask() -> Any:
-        if is_folder(arguments.file):  # a child process builds the folder, which is slow
-            folder_target = long_timeout_target._replace(
-                timeout_s=arguments.timeout or MAX_TIMEOUT_S
+        if is_folder(arguments.file):
+            return export_folder(
+                long_timeout_target, file, overwrite=arguments.overwrite, **which_model
             )
-            return export_folder(folder_target, file, overwrite=arguments.overwrite, **which_model)
         written = export_model(long_timeout_target, file, **which_model)
         # If the run has no best model, --best writes the last one. So add which model the file has,
         # and why.
@@ -329,6 +328,12 @@ def _with_long_timeout(target: Target, arguments: Arguments) -> Target:
     return target if keeps_timeout else target._replace(timeout_s=MAX_TIMEOUT_S)
 
 
+def _for_transfer(target: Target, arguments: Arguments) -> Target:
+    """Allow the longest timeout, unless the user has set one. The daemon writes or reads the whole
+    file before it answers, which takes minutes for a large model."""
+    return target._replace(timeout_s=arguments.timeout or MAX_TIMEOUT_S)
+
+
 def _import(target: Target, arguments: Arguments) -> None:
     """An argument that does not look like a file may name a run."""
     file = Path(arguments.file)
@@ -340,7 +345,7 @@ def _import(target: Target, arguments: Arguments) -> None:
     def ask() -> Any:
         if may_be_run and (is_id(word) or runs_named(listed_runs(target), word)):
             return call(target, "model.import", {"path": run_id(target, word)})
-        return import_model(target, file)
+        return import_model(_for_transfer(target, arguments), file)
 
     present(ask, plain, arguments, doing="importing")
 

@@ -14,7 +14,8 @@ import trio
 from daemon.job.exchange.inbox import MODEL, NEWEST, Refuse, Unfit, check_fit
 from daemon.job.state.group import Group
 from daemon.job.state.trust import WRONG_ROUND
-from daemon.job.state.waiting import Transfer, max_duration_s
+from daemon.job.state.waiting import Transfer, copying_s, max_duration_s
+from gossipd.quantities import data_size
 from learner.protocol.channel import Buffer
 from overlay.identity.ids import short
 from overlay.transfer.data_link import FetchFailed
@@ -22,12 +23,23 @@ from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
 
-# A donor that sends nothing for this long is skipped. It may need some time to copy its model.
+# A donor that sends nothing for this long is skipped. Before its first byte, it also gets the time
+# to copy its model.
 SILENT_DONOR_S = 60.0
 # How often slow transfers are checked.
 CHECK_S = 1.0
 # If b donors may be Byzantine, the last b models get this much time after the others have arrived.
 STRAGGLER_S = 5.0
+MIN_SHOWN_BYTES = 1 << 25  # the progress of a smaller download is not shown
+
+
+def progress_in_words(received_bytes: int, size_bytes: int) -> str:
+    """Return a text such as ': 30 % of 4.0 GB', or '' for a small download. It changes only with
+    each tenth, because a waiting script prints each new text."""
+    if size_bytes < MIN_SHOWN_BYTES:
+        return ""
+    tenths = min(10, 10 * received_bytes // size_bytes)
+    return f": {10 * tenths} % of {data_size(size_bytes)}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +123,7 @@ class ModelDownloads:
             fraction = max(other.fraction for other in self._transfers.values())
             self._on_progress(round(fraction * self._size_bytes))
 
-        with trio.move_on_after(SILENT_DONOR_S) as silence:
+        with trio.move_on_after(SILENT_DONOR_S + copying_s(self._size_bytes)) as silence:
             try:
                 offer, model = await self._overlay.fetch(
                     peer, self._run, self._stream, NEWEST, check=self._check, progress=progress

@@ -34,7 +34,7 @@ from daemon.job.life import State
 from daemon.job.processes.learner_process import Between, Learner, LearnerDied
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Stall
-from daemon.job.state.waiting import REPORT_S, end_patience_s
+from daemon.job.state.waiting import REPORT_S, copying_s, end_patience_s
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import Command, Reply, RunLocal, Working
@@ -142,7 +142,10 @@ class WatchedLearner:
                     local.send_state()
 
     def _limit_s(self, gaps_s: Sequence[float]) -> float:
-        limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s)) if gaps_s else FIRST_STALL_S
+        if gaps_s:
+            limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s))
+        else:
+            limit_s = FIRST_STALL_S + copying_s(self._local.progress.model.size_bytes)
         # A stall must be noticed before `training.stall_s` skips it. But allow at least two check
         # intervals, because scripts report their steps only once a second.
         if stall_s := self._job.training.stall_s:

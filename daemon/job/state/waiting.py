@@ -46,6 +46,9 @@ FIRST_GAP_S = 7.5
 SLACK = 2.0
 # A partner is not skipped to save less time than this.
 MIN_WAIT_S = 2.0
+# The lowest speed at which a peer copies, hashes or saves a model, in bytes per second. A guess for
+# a busy hard disk.
+MIN_COPY_RATE = 25e6
 
 
 @dataclass(slots=True)
@@ -135,10 +138,15 @@ def straggler_deadline(began_s: float, others_s: float, work_s: float) -> float:
     return others_s + max(MIN_WAIT_S, others_s - began_s + 2 * work_s)
 
 
+def copying_s(size_bytes: int) -> float:
+    """Return what a time limit has to add where a peer handles a whole model before it answers."""
+    return size_bytes // MIN_COPY_RATE
+
+
 def merge_patience_s(progress: Progress) -> float:
     """Return how long a step of the merge waits for a partner that takes part."""
     round_s = progress.results.pace_s  # the smoothed duration of a round
-    return max(MIN_PATIENCE_S, PATIENCE_ROUNDS * round_s)
+    return max(MIN_PATIENCE_S, PATIENCE_ROUNDS * round_s) + copying_s(progress.model.size_bytes)
 
 
 def end_patience_s(job: Job, progress: Progress) -> float:

@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 import trio
 
-from daemon.job.exchange.downloads import ModelDownloads
+from daemon.job.exchange.downloads import ModelDownloads, progress_in_words
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, NEWEST
 from daemon.job.life import BOOTSTRAPPING, TRAINING, Activity, State
 from daemon.job.monitors.status_metrics import evaluate_last
@@ -252,13 +252,13 @@ class Bootstrapper:
     async def _take_average(self, donors: Sequence[str], *, then: Activity) -> int | None:
         if len(donors) <= 2 * self._max_byzantine:
             return None
-        with self._local.doing(BOOTSTRAPPING):
-            round = await self._replace_model(donors)
+        with self._local.doing(BOOTSTRAPPING) as status:
+            round = await self._replace_model(donors, status)
             if round is not None:
                 self._stage.change(then)
         return round
 
-    async def _replace_model(self, donors: Sequence[str]) -> int | None:
+    async def _replace_model(self, donors: Sequence[str], status: Scope) -> int | None:
         """Return the round to which this peer has jumped; None if too few models arrived."""
         self._local.progress.start.fetched_bytes = 0
         # Holders all have the same model, so ask only one. After a failure, the next call asks
@@ -266,7 +266,7 @@ class Bootstrapper:
         if holders := self._holders_among(donors):
             donors = [holders[self._failed_downloads % len(holders)]]
         for fragment in self._fragments:
-            replaced = await self._replace_fragment(donors, fragment)
+            replaced = await self._replace_fragment(donors, fragment, status)
             if replaced is None:
                 self._failed_downloads += 1
                 return None
@@ -297,7 +297,7 @@ class Bootstrapper:
         return [peer for peer, note in notes.items() if note is not None and note.status.is_open]
 
     async def _replace_fragment(
-        self, donors: Sequence[str], fragment: int
+        self, donors: Sequence[str], fragment: int, status: Scope
     ) -> tuple[Sequence[str], Bootstrap, Bootstrapped] | None:
         """Replace one fragment of this peer's model, or the WHOLE_MODEL, by the average of the
         donors' fragments.
@@ -312,6 +312,10 @@ class Bootstrapper:
 
         def on_progress(received_bytes: int) -> None:
             start.fetched_bytes = previous_fragments_bytes + received_bytes
+            size_bytes = BYTES_PER_VALUE * value_count * len(self._fragments)
+            if progress := progress_in_words(start.fetched_bytes, size_bytes):
+                reason = f"fetching the model from {self._local.names_of(donors)}{progress}"
+                status.change(Activity(State.BOOTSTRAPPING, reason))
 
         models = await ModelDownloads(
             self._local.overlay,

@@ -32,7 +32,7 @@ from daemon.job.processes.reach import features_folder
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Features
 from daemon.job.state.roster import in_words, missing
-from daemon.job.state.waiting import MIN_RATE
+from daemon.job.state.waiting import MIN_RATE, copying_s
 from learner.job.bases import feature_folders
 from learner.job.settings import Job
 from learner.protocol.messages import Working
@@ -164,6 +164,7 @@ class FirstRound:
         deadlines = {}
         for peer, fetched_bytes in fetching.items():
             deadline = self._fetching_since[peer] + FIRST_WEIGHTS_S
+            deadline += copying_s(local.progress.model.size_bytes)
             is_measured = not self._max_byzantine
             if is_measured:
                 size_bytes = min(fetched_bytes, local.progress.model.size_bytes)

@@ -23,7 +23,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 import trio
 
-from daemon.job.exchange.downloads import SILENT_DONOR_S
+from daemon.job.exchange.downloads import SILENT_DONOR_S, progress_in_words
 from daemon.job.exchange.gossip.gathering import CHECK_S, Gathering
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, STREAM, Unfit
 from daemon.job.exchange.interface import Setup
@@ -83,6 +83,7 @@ class Transfers:
         *,
         on_event: Callable[[events.Event], None],
     ) -> None:
+        self.state_progress = ""  # of the last download of a joint state, for the status
         self._setup = setup
         self._local = setup.local
         self._terms = terms
@@ -179,7 +180,9 @@ class Transfers:
 
     async def _fetch_state(self, peer: str, fetch: Fetch) -> JointState:
         stream = f"{STATE} {fetch.digest}"
-        data, _ = await self._download(peer, stream, within_s=SILENT_DONOR_S)
+        self.state_progress = ""
+        within_s = SILENT_DONOR_S + waiting.copying_s(self._max_bytes)
+        data, _ = await self._download(peer, stream, within_s=within_s)
         head, payload = codec.unpack(data, Head)
         job = self._setup.job
         has_slices = set(head.parts) == set(range(len(head.reducers)))
@@ -216,6 +219,8 @@ class Transfers:
             progress(0, offer.size_bytes)
 
         def progress(received: int, size: int) -> None:
+            if stream.startswith(STATE):
+                self.state_progress = progress_in_words(received, size)
             # All links share a line, so each transfer needs only a fraction of MIN_RATE.
             links = len(local.overlay.links)
             due_s = waiting.JUDGED_AFTER_S + received * links / waiting.MIN_RATE

@@ -110,6 +110,7 @@ class Worker:
         elif isinstance(phase, Downloading | Taking):
             donor = (phase.download if isinstance(phase, Taking) else phase).donor
             reason = f"fetching the joint model from {local.name_of(self._id_of(donor))}"
+            reason += self._driver.transfers.state_progress
             status.change(Activity(State.TRAINING, reason))
         elif machine.exchange is not None and not machine.neighbours.observed.working:
             others = map(self._id_of, machine.exchange.head.members.keys() - {self._driver.me})
