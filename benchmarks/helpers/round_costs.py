@@ -64,7 +64,7 @@ class Owner:
         learners = children(daemon)
         self.cpu_s.append({"daemon": cpu_s_total([daemon]), "learner": cpu_s_total(learners)})
         self.clock_s.append(time.monotonic())
-        memory = _memory_mb(daemon, learners, self.script.pid)
+        memory = memory_mb(daemon, learners, self.script.pid)
         if sum(memory.values()) > sum(self.peak_mb.values()):
             self.peak_mb = memory
             self.peak_at = time.monotonic()
@@ -72,8 +72,8 @@ class Owner:
     def subtract_script(self, status: str) -> None:
         """Take the script's own memory from the peak. `status` is its /proc/PID/status before
         `attach`."""
-        self.peak_mb["script"] -= _field_mb(status, "RssAnon")
-        self.peak_mb["files"] -= _field_mb(status, "RssFile")
+        self.peak_mb["script"] -= field_mb(status, "RssAnon")
+        self.peak_mb["files"] -= field_mb(status, "RssFile")
 
     def round_s(self, times: list[list[float]], rounds: int) -> dict[str, float]:
         """Return a round's CPU time by process, and its standstill. `times` are the script's. The
@@ -172,11 +172,11 @@ def _train(peers: list[LocalPeer], job: dict[str, Any], source: Path, weights: i
     return owners
 
 
-def _memory_mb(daemon: int, learners: list[int], script: int) -> dict[str, float]:
+def memory_mb(daemon: int, learners: list[int], script: int) -> dict[str, float]:
     """Return each process's private memory, their shared memory, and their mapped files. Script and
     learner map the same libraries, so the larger amount counts."""
     status = {pid: Path(f"/proc/{pid}/status").read_text() for pid in (daemon, *learners, script)}
-    files = {pid: _field_mb(text, "RssFile") for pid, text in status.items()}
+    files = {pid: field_mb(text, "RssFile") for pid, text in status.items()}
     segments = {}  # by inode. This also counts pages that were written, and are not mapped yet.
     for pid in status:
         for descriptor in list(os.scandir(f"/proc/{pid}/fd")):
@@ -185,15 +185,15 @@ def _memory_mb(daemon: int, learners: list[int], script: int) -> dict[str, float
                     segment = descriptor.stat()
                     segments[segment.st_ino] = segment.st_blocks * 512 / 1e6
     return {
-        "script": _field_mb(status[script], "RssAnon"),
-        "learner": sum(_field_mb(status[pid], "RssAnon") for pid in learners),
-        "daemon": _field_mb(status[daemon], "RssAnon"),
+        "script": field_mb(status[script], "RssAnon"),
+        "learner": sum(field_mb(status[pid], "RssAnon") for pid in learners),
+        "daemon": field_mb(status[daemon], "RssAnon"),
         "shared": sum(segments.values()),
         "files": files.pop(daemon) + max(files.values()),
     }
 
 
-def _field_mb(status: str, name: str) -> float:
+def field_mb(status: str, name: str) -> float:
     """Read a line of /proc/PID/status. A process that is ending has none."""
     match = re.search(rf"^{name}:\s+(\d+) kB", status, re.MULTILINE)
     return int(match[1]) * 1024 / 1e6 if match else 0.0

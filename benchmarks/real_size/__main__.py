@@ -1,6 +1,6 @@
 """Measure a compressed exchange at unscaled sizes.
 
-    python -m benchmarks.real_size [--only learner codecs daemons] [--millions 10 25 100]
+    python -m benchmarks.real_size [--only learner codecs daemons life] [--millions 10 25 100]
 
 A *draw* is the CPU time in which NumPy draws a Gaussian value for each weight, in the same run.
 
@@ -10,6 +10,8 @@ codecs   encode and decode Gaussian values, beside hivemind's 8 bits if that is 
 daemons  two owners, or --owners, with real daemons, the automatic plan and steps of 0.1 s, in the
          first exchanges of a run of 10,000 steps. Sleep stands in for the GPU. Needs root, `ip`
          and `tc`
+life     the peaks of two owners' memory in a whole run: its start, checkpoints, the best model,
+         exports, a kill and a return, and its end. Only with --only; needs the same
 
 The first two parts have the middle size. The daemons' bounds are for two owners: those on CPU time
 for 25 million weights, and that on the time in steps for the largest size. It needs a core for each
@@ -25,12 +27,16 @@ from importlib.util import find_spec
 from statistics import median, median_low
 
 from benchmarks.helpers.processes import machine
-from benchmarks.real_size import arithmetic, daemons
+from benchmarks.real_size import arithmetic, daemons, life
 from cli.local.daemons import interrupt_on_sigterm
 from learner.kernels.loading import load
 
 PARTS = ("learner", "codecs", "daemons")
+LIFE = "life"
 BOUNDED_WEIGHTS = 25_000_000  # in a smaller model, the costs of any process would dominate
+MAX_BYTES = (
+    26  # of memory for each weight: 20, and the 6 that a script keeps on a GPU if it has one
+)
 
 
 def check(name: str, value: float, bound: float) -> bool:
@@ -111,8 +117,31 @@ def report_daemons(sizes: list[int], *, owners: int, mbit: float, exchanges: int
     return [
         *verdicts,
         check("CPU for each weight, largest beside smallest", growth, 1.3),
-        check("bytes of memory for each further weight", further_bytes, 26),
+        check("bytes of memory for each further weight", further_bytes, MAX_BYTES),
     ]
+
+
+def report_life(sizes: list[int], *, mbit: float) -> list[bool]:
+    """Print the peak of each phase, for each size."""
+    verdicts = []
+    peaks_mb = []
+    for weights in sizes:
+        run = life.measure(weights, mbit=mbit)
+        print(
+            f"{weights / 1e6:g} million: {'one' if run.has_one_model else 'NOT ONE'} final model;"
+            f" {run.disk_mb:.0f} MB of stored files at most"
+        )
+        for phase, parts in run.peaks.items():
+            by_part = ", ".join(f"{name} {size_mb:.0f}" for name, size_mb in parts.items())
+            print(f"  {phase}: {sum(parts.values()):.0f} MB ({by_part})", flush=True)
+        verdicts.append(run.has_one_model)
+        peaks_mb.append(max(sum(parts.values()) for parts in run.peaks.values()))
+    if len(sizes) > 1:
+        further_bytes = 1e6 * (peaks_mb[-1] - peaks_mb[0]) / (sizes[-1] - sizes[0])
+        verdicts.append(
+            check("bytes for each further weight, at the peak", further_bytes, MAX_BYTES)
+        )
+    return verdicts
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -122,7 +151,7 @@ def main(argv: list[str] | None = None) -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
+    parser.add_argument("--only", nargs="+", choices=(*PARTS, LIFE), default=PARTS)
     parser.add_argument("--millions", nargs="+", type=float, default=[10, 25, 100])
     parser.add_argument("--mbit", type=float, default=100.0, help="of each upload")
     parser.add_argument("--owners", type=int, default=2, help="how many daemons train")
@@ -145,6 +174,8 @@ def main(argv: list[str] | None = None) -> int:
         verdicts += report_daemons(
             sizes, owners=given.owners, mbit=given.mbit, exchanges=given.exchanges
         )
+    if LIFE in given.only:
+        verdicts += report_life(sizes, mbit=given.mbit)
     return 0 if all(verdicts) else 1
 
 

@@ -181,6 +181,7 @@ HELPERS = (
     "quality.worker",
     "real_lines.simulated_owner",
     "real_size.script",
+    "real_size.life_script",
 )
 # These have their long tests in other files.
 ELSEWHERE = {
