@@ -17,7 +17,11 @@ def as_one_turn(legs: list[Exchanged]) -> Exchanged:
         return legs[0]
     dones = [done for done, _ in legs]
     exchanges = [averaged for _, averaged in legs]
-    losses = {number: done.loss for number, done in enumerate(dones) if done.loss is not None}
+    losses = {
+        number: done.loss
+        for number, done in enumerate(dones)
+        if done.loss is not None and done.steps
+    }
     steps_s = sum(done.steps_s for done in dones)
     done = replace(
         dones[-1],
