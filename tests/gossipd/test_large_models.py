@@ -3,6 +3,7 @@
 import math
 import re
 import sys
+from array import array
 from dataclasses import replace
 
 import pytest
@@ -10,14 +11,20 @@ from torch import nn
 
 import gossipd
 from gossipd.script.protocol import Refused
+from gossipd.script.transport.handshake import Hello
 from gossipd.system import scratch
+from learner.errors import LearnerError
 from learner.job.plans import Turn
+from learner.job.reading import job_from_table
 from learner.job.streaming import Fragment
+from learner.metadata.final_weights import RECEIVED, write_received
 from learner.protocol import shared_memory
 from learner.protocol.messages import Failed, RunLocal, Snapshot
 from learner.protocol.slices import FoundHistory, GiveJointState, TakeJointState
 from learner.script import needs
+from learner.script.finished_runs import load_finished_run
 from learner.script.needs import AVERAGED, CORRECTED, Room, describe_needs, why_no_room
+from learner.script.shared_model import layout_of
 from tests.gossipd.test_background_checkpoints import train
 from tests.gossipd.test_streamed_turns import JOB, ask, exchange, final_model
 
@@ -129,3 +136,19 @@ def test_the_room_is_measured_before_the_runs_folder_exists(tmp_path):
     room = Room.at(tmp_path / "checkpoints" / "1-abc")
     assert 0 < room.free_memory <= room.allowed_memory <= room.machine_memory
     assert 0 < room.free_disk < math.inf
+
+
+@pytest.mark.parametrize("last", [3.0, math.nan])
+def test_a_neighbours_model_of_a_missed_run_is_read_from_its_file(tmp_path, last):
+    hello = Hello(parameters=[("weight", [3])], run=f"{RECEIVED}1")
+    job = job_from_table({"model": {"name": "script"}}, source="test")
+    values = memoryview(array("f", [1.0, 2.0, last])).cast("B")
+    write_received(tmp_path / hello.run, layout_of(hello, buffers=True).digest, values)
+    if math.isnan(last):
+        with pytest.raises(LearnerError, match="not finite"):
+            load_finished_run(job, tmp_path, hello)
+        assert not list(tmp_path.iterdir())
+    else:
+        model, _ = load_finished_run(job, tmp_path, hello)
+        model.close()
+        assert model.memory.x.tolist() == [[1.0, 2.0, 3.0]]
