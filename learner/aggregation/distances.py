@@ -17,11 +17,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass
 
 import torch
 from torch import Tensor
+
+from learner.kernels.threads import one_thread
 
 # 20 rows of 2**12 doubles are 640 KiB, which fit into the L2 cache.
 CHUNK_COLUMNS = 1 << 12
@@ -125,16 +126,6 @@ def mean_weights(indices: Sequence[int] | Tensor, rows: int) -> Tensor:
     weights = torch.zeros(rows, dtype=torch.float64)
     weights[torch.as_tensor(indices, dtype=torch.long)] = 1 / len(indices)
     return weights
-
-
-@contextmanager
-def one_thread() -> Iterator[None]:
-    before = torch.get_num_threads()
-    torch.set_num_threads(1)
-    try:
-        yield
-    finally:
-        torch.set_num_threads(before)
 
 
 def _products(vectors: Tensor, point: Tensor | None, reference: int) -> Tensor:

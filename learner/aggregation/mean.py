@@ -1,4 +1,4 @@
-"""The weighted mean of flat models, their consensus distance, and checks of a round's input.
+"""The weighted mean of flat models, their norms and distance, and checks of a round's input.
 
 Inputs may be read-only views of a network buffer, and are never changed.
 """
@@ -14,8 +14,10 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from learner.aggregation.pieces import PIECE_VALUES, Vector
+from learner.aggregation.pieces import PIECE_VALUES, Vector, map_pieces, pieces, read
 from learner.errors import LearnerError
+from learner.kernels.blocks import CHUNK_VALUES
+from learner.kernels.threads import in_threads
 
 # The consensus distance reads at most SAMPLED_VALUES of a model, in blocks of BLOCK_VALUES.
 SAMPLED_VALUES = 1 << 16
@@ -42,8 +44,26 @@ def exact_sum(vector: Tensor) -> float:
     """Sum a vector in float64. This works in pieces, because PyTorch would convert all values at
     once, and on the CPU, because some devices have no float64.
     """
-    pieces = torch.split(vector, PIECE_VALUES)
-    return float(sum(piece.cpu().sum(dtype=torch.float64) for piece in pieces))
+    sums = map_pieces(lambda part: vector[part].cpu().sum(dtype=torch.float64).item(), len(vector))
+    return float(sum(sums))
+
+
+def norm_of(vectors: Vector, size: int, *, peers: int = 1) -> Tensor:
+    """Return the Euclidean norm of each peer's first `size` values, [n, 1]."""
+    if not size:
+        return torch.zeros(peers, 1)
+    return joined_norm(map_pieces(lambda part: row_norms(read(vectors, part)), size, peers=peers))
+
+
+def row_norms(rows: Tensor) -> Tensor:
+    """Return the Euclidean norms of [n, k], as [n, 1]."""
+    norms: Tensor = torch.linalg.vector_norm(rows, dim=1, keepdim=True)
+    return norms
+
+
+def joined_norm(norms: Sequence[Tensor]) -> Tensor:
+    """Return the norms of whole vectors, from the `row_norms` of their pieces."""
+    return row_norms(torch.cat(list(norms), 1))
 
 
 def consensus_distance(vectors: Sequence[Vector], size: int) -> float | None:
@@ -81,15 +101,15 @@ def _sample(x: Vector, size: int) -> Iterable[NDArray[Any]]:
         values = x[slice(0, size)].numpy()
         return (values[at : at + COMPARED_VALUES] for at in range(0, size, COMPARED_VALUES))
     block_count = SAMPLED_VALUES // BLOCK_VALUES
-    # `blocks` has the indices of the sampled blocks. A row of `pieces` has those of one piece.
+    # `blocks` has the indices of the sampled blocks. A row of `by_piece` has those of one piece.
     blocks = numpy.arange(block_count) * size // block_count // BLOCK_VALUES
-    pieces = blocks.reshape(-1, COMPARED_VALUES // BLOCK_VALUES)
+    by_piece = blocks.reshape(-1, COMPARED_VALUES // BLOCK_VALUES)
     if isinstance(x, Tensor) or size <= DECODED_VALUES:
         whole = x[slice(0, size - size % BLOCK_VALUES)].numpy().reshape(-1, BLOCK_VALUES)
-        return (whole[piece].ravel() for piece in pieces)
+        return (whole[piece].ravel() for piece in by_piece)
     return (
         torch.cat([x[slice(at, at + BLOCK_VALUES)] for at in starts]).numpy()
-        for starts in (pieces * BLOCK_VALUES).tolist()
+        for starts in (by_piece * BLOCK_VALUES).tolist()
     )
 
 
@@ -102,12 +122,13 @@ def finite_rows(received: Tensor) -> list[bool]:
 
 
 def _rough_sum(values: Tensor) -> float:
-    """Sum quickly, for a test of finiteness. Large tensors use numpy: PyTorch would wake its
-    threads, which then spin for longer than the sum takes."""
+    """Sum [n, m] quickly, for a test of finiteness. Large tensors use numpy: PyTorch would wake
+    its threads, which then spin for longer than the sum takes."""
     is_large = values.numel() > PIECE_VALUES
     if is_large and values.device.type == "cpu" and values.dtype == torch.float32:
-        # Without output axes, `einsum` sums over all axes.
-        return float(numpy.einsum(values.detach().numpy(), range(values.dim()), ()))
+        array = values.detach().numpy()
+        chunks = [array[:, part] for part in pieces(0, array.shape[1], CHUNK_VALUES)]
+        return sum(in_threads(lambda chunk: float(numpy.einsum("ij->", chunk)), chunks))
     return values.sum().item()
 
 

@@ -15,7 +15,7 @@ from functools import cache
 import torch
 from torch import Tensor
 
-from learner.aggregation.distances import one_thread
+from learner.kernels.threads import one_thread
 
 # A row of 2**14 float32 is 64 KiB: 20 rows fit into an L2 cache of 2 MiB.
 CHUNK_COLUMNS = 1 << 14

@@ -7,18 +7,26 @@ float32 copy of a message, and reads each value from memory once.
 A piece has the shape [k] for one peer, or [n, k] if n simulated peers are stacked. It may be a view
 of a model or of a network buffer, so its reader must not change it.
 
-Loops over pieces run in `torch.inference_mode`, which makes their many small calls cheaper.
+Every pass over a vector goes through `map_pieces`, which shares a long one among the learner's
+threads. So several threads may read a vector at once. The pieces follow from the sizes alone, so
+any number of threads gives the same bits.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from functools import cache
+from itertools import chain
+from typing import Protocol, TypeVar
 
 import torch
 from torch import Tensor
 
+from learner.kernels.blocks import BLOCK_VALUES, CHUNK_VALUES
+from learner.kernels.threads import in_threads
+
+T = TypeVar("T")
 # Pieces of this size stay in the cache, and PyTorch starts no threads for them, which would be slow
 # if several learners share the cores.
 PIECE_VALUES = 1 << 15
@@ -33,9 +41,42 @@ class Vector(Protocol):
         """Return the values from part.start to part.stop."""
 
 
-def pieces(start: int, stop: int) -> Iterator[slice]:
-    """Cut a range into slices of at most PIECE_VALUES."""
-    return (slice(at, min(stop, at + PIECE_VALUES)) for at in range(start, stop, PIECE_VALUES))
+def pieces(start: int, stop: int, size: int | None = None) -> Iterator[slice]:
+    """Cut a range into slices of at most `size` values, or else PIECE_VALUES."""
+    size = size or PIECE_VALUES
+    return (slice(at, min(stop, at + size)) for at in range(start, stop, size))
+
+
+def piece_values(size: int) -> int:
+    """Return the length of the pieces of one peer's vector. Those that threads share are longer,
+    because each call of PyTorch holds the GIL for a moment."""
+    return PIECE_VALUES if size <= CHUNK_VALUES else BLOCK_VALUES
+
+
+def map_pieces(work: Callable[[slice], T], size: int, *, peers: int = 1) -> list[T]:
+    """Run `work` on each piece of a vector with `size` values, and return the results in order.
+
+    One thread takes the pieces of a chunk in their order, and the chunks run in parallel. The
+    pieces of stacked `peers` are large enough for PyTorch's own threads, and need none of ours.
+    """
+
+    def work_on(parts: Iterator[slice]) -> list[T]:
+        with torch.inference_mode():  # makes the many small calls cheaper
+            return list(map(work, parts))
+
+    if size <= CHUNK_VALUES or peers > 1:
+        return work_on(pieces(0, size))
+    _reuse_freed_memory()
+    length = piece_values(size)
+    chunks = [pieces(chunk.start, chunk.stop, length) for chunk in pieces(0, size, CHUNK_VALUES)]
+    return list(chain.from_iterable(in_threads(work_on, chunks)))
+
+
+@cache
+def _reuse_freed_memory() -> None:
+    """Allocate and free one large block. From then on, glibc keeps freed memory of that size (see
+    mallopt(3)). Otherwise each long piece gets new pages, which triples the time of a pass."""
+    bytes(8 << 20)
 
 
 def shifted(part: slice, by: int) -> slice:
@@ -103,14 +144,16 @@ def first_row(vector: Vector) -> Vector:
     return vector[0] if isinstance(vector, Tensor) else Computed(lambda part: vector[part][0])
 
 
-@torch.inference_mode()
 def write(vector: Vector, out: Tensor) -> Tensor:
     """Fill `out` with the first values of a vector, and return it."""
-    for part in pieces(0, out.shape[-1]):
+
+    def write_piece(part: slice) -> None:
         if isinstance(vector, WeightedSum):  # it computes in `out`, which saves a copy
             vector.write(part, out[part])
         else:
             out[..., part] = read(vector, part)
+
+    map_pieces(write_piece, out.shape[-1], peers=out.shape[:-1].numel())
     return out
 
 

@@ -10,20 +10,22 @@ tensors. `learner.algorithms.scaffold.ScaffoldRound` works piece by piece instea
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import accumulate
-from typing import Protocol, runtime_checkable
+from itertools import accumulate, chain
+from typing import Protocol, TypeVar, runtime_checkable
 
 from torch import Tensor
 
-from learner.aggregation.pieces import Vector, dense, pieces, shifted, write
+from learner.aggregation.pieces import Vector, dense, map_pieces, shifted, write
 from learner.algorithms.base import ANY_ROUND, Algorithm, is_built_in
 from learner.job.fields import Field
 from learner.job.sizes import weighs_records
 from learner.model.fragments import Ranges
 from learner.training.local_training import LocalTraining, RunsAhead
+
+T = TypeVar("T")
 
 
 @runtime_checkable
@@ -154,21 +156,38 @@ class Place:
     in_message: slice
 
 
-def places(ranges: Ranges, *, start: int = 0) -> Iterator[Place]:
-    """Cut ranges of a model into pieces. In a message they follow each other, from `start`."""
-    for part in ranges:
-        for piece in pieces(part.start, part.stop):
-            yield Place(in_model=piece, in_message=shifted(piece, start - part.start))
-        start += part.stop - part.start
-
-
-def edit_pieces(trainer: LocalTraining, ranges: Ranges) -> Iterator[tuple[Place, Tensor]]:
-    """Yield the pieces of these ranges of the models, [n, k] on the CPU, for the caller to change
-    in place. The trainer gets each range when its last piece is done."""
+def map_places(work: Callable[[Place], T], ranges: Ranges, *, peers: int) -> list[T]:
+    """Like `map_pieces`, for ranges of a model. In a message they follow each other."""
+    results = []
     start = 0
     for part in ranges:
+        results += _map_range(work, part, start, peers)
+        start += part.stop - part.start
+    return results
+
+
+def _map_range(work: Callable[[Place], T], part: slice, start: int, peers: int) -> list[T]:
+    def work_on(piece: slice) -> T:
+        return work(Place(in_model=shifted(piece, part.start), in_message=shifted(piece, start)))
+
+    return map_pieces(work_on, part.stop - part.start, peers=peers)
+
+
+def edit_pieces(
+    edit: Callable[[Place, Tensor], T], trainer: LocalTraining, ranges: Ranges
+) -> list[T]:
+    """Like `map_places`. `edit` also gets that piece of the models, [n, k] on the CPU, to change in
+    place. The trainer gets each range when its last piece is done."""
+
+    def edit_range(part: slice, start: int) -> list[T]:
         values = trainer.x[:, part].cpu()
-        for place in places((part,), start=start):
-            yield place, values[:, shifted(place.in_model, -part.start)]
+
+        def edit_piece(place: Place) -> T:
+            return edit(place, values[:, shifted(place.in_model, -part.start)])
+
+        results = _map_range(edit_piece, part, start, len(values))
         trainer.put(values, (part,))
-        start += values.shape[1]
+        return results
+
+    starts = accumulate((part.stop - part.start for part in ranges), initial=0)
+    return list(chain.from_iterable(map(edit_range, ranges, starts)))

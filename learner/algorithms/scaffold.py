@@ -39,9 +39,10 @@ import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
-from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read, shifted
+from learner.aggregation.mean import norm_of
+from learner.aggregation.pieces import Chain, Computed, Vector, dense, read
 from learner.algorithms.base import Algorithm, is_built_in
-from learner.algorithms.round import edit_pieces, places
+from learner.algorithms.round import Place, edit_pieces, map_places
 from learner.algorithms.scaffold_gains import Gains
 from learner.algorithms.scaffold_outer import (
     MIN_DAMPING,
@@ -50,7 +51,7 @@ from learner.algorithms.scaffold_outer import (
     next_damping_and_beta,
     shorten,
 )
-from learner.algorithms.scaffold_passes import KEPT, Passes, Vectors, WholePasses, norm_of
+from learner.algorithms.scaffold_passes import KEPT, Passes, Vectors, WholePasses
 from learner.algorithms.scaffold_state import OwnState, RoundWithState, SharedState, upgraded
 from learner.job import settings as job
 from learner.job.damping import UNKNOWN
@@ -183,13 +184,12 @@ class ScaffoldRound(RoundWithState):
             return Chain([*model, (count, torch.zeros(()).expand(len(algorithm.x), count))])
         has_tracker = self._keep_gradient(gradient, round)
         tracker = self._own_tracker(has_tracker)
-        norm = norm_of(tracker[part] for part in pieces(0, self.weight_count))
+        norm = norm_of(tracker, self.weight_count, peers=len(gradient))
         log_norm = has_tracker * (norm + TINY).log()
         # A derived class's own scalars come first, and are filled with zeros here.
         scalars = pad(torch.cat([has_tracker, log_norm], 1), (len(algorithm.scalars) - 2, 0))
         return Chain([*model, (len(algorithm.scalars), scalars), (self.weight_count, tracker)])
 
-    @torch.inference_mode()
     def _shorten(self, gradient: Tensor | None) -> None:
         """Shorten the change that the round's steps have made. A value whose lookahead the script
         has left out, as without a gradient in the first step, gets a part of it here.
@@ -199,7 +199,8 @@ class ScaffoldRound(RoundWithState):
         _, momentum = self._correction_and_momentum()
         damping = step_factor_of(algorithm)
         beta = self._beta_by_peer()
-        for place, x in edit_pieces(algorithm.trainer, self.weight_ranges):
+
+        def shorten_piece(place: Place, x: Tensor) -> None:
             shorten(
                 x,
                 start=start[:, place.in_message],
@@ -207,6 +208,8 @@ class ScaffoldRound(RoundWithState):
                 gradient=None if gradient is None else gradient[:, place.in_model].cpu(),
                 damping=damping,
             )
+
+        edit_pieces(shorten_piece, algorithm.trainer, self.weight_ranges)
         self.own = replace(self.own, is_shortened=torch.ones(len(start), 1))
 
     def _begin(self, first_round: int) -> None:
@@ -239,9 +242,12 @@ class ScaffoldRound(RoundWithState):
         buffers = self._corrector.correction_buffers()
         buffers.gradient.copy_(capped)  # usually the same tensor, which costs nothing
         _, momentum = self._correction_and_momentum()
-        for place in places(self.weight_ranges):
+
+        def write_lookahead(place: Place) -> None:
             lookahead = buffers.lookahead[:, place.in_model]
             torch.mul(beta.cpu(), momentum[:, place.in_message], out=lookahead)
+
+        map_places(write_lookahead, self.weight_ranges, peers=len(momentum))
         return buffers
 
     def _keep_gradient(self, gradient: Tensor, round: int) -> Tensor:
@@ -252,7 +258,8 @@ class ScaffoldRound(RoundWithState):
         stored as zeros.
         """
         gradient = self._weights_in(gradient)
-        norm = norm_of([gradient]).nan_to_num(math.inf, math.inf)
+        norm = norm_of(gradient, self.weight_count, peers=len(gradient))
+        norm = norm.nan_to_num(math.inf, math.inf)
         # Without an earlier norm above 0, the gradient is compared with itself, and so passes.
         reference_norm = _or(self.own.norm, norm).cpu()
         reference_norm = torch.where(reference_norm > 0, reference_norm, norm)
@@ -385,18 +392,18 @@ class ScaffoldRound(RoundWithState):
         has_partner: Tensor = change > ALONE * mean_gradient.norm(dim=1, keepdim=True)
         return has_partner
 
-    @torch.inference_mode()
     def _apply_gains(self, capped: Tensor, gains: Gains, has_partner: Tensor) -> None:
         """Multiply each tensor's correction by its gain, or by 0 at a peer that is alone."""
         factors = gains.result(overlap_share(self.algorithm.settings)) * has_partner
-        start = 0
-        for part in self.weight_ranges:
-            corrections = capped[:, part]
-            for index, columns in gains.tensors_in(shifted(part, start - part.start)):
+
+        def multiply(place: Place) -> None:
+            corrections = capped[:, place.in_model]
+            for index, columns in gains.tensors_in(place.in_message):
                 # For one peer, a scalar saves a float32 copy of the tensor.
                 factor = factors[0, index] if len(factors) == 1 else factors[:, index, None]
                 corrections[:, columns].mul_(factor)
-            start += corrections.shape[1]
+
+        map_places(multiply, self.weight_ranges, peers=len(factors))
 
     def _gradient(self) -> Tensor:
         """Return the round's mean gradient d, or a view of zeros if it had none."""
@@ -407,12 +414,16 @@ class ScaffoldRound(RoundWithState):
         """Like `Round.apply_late`, but mix only the models, not the trackers. `share` is 0 for
         simulated peers that take no part.
         """
-        for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
+        weight_count = self.weight_count
+
+        def mix(place: Place, x: Tensor) -> None:
             part = place.in_message
-            is_buffer = part.start >= self.weight_count
+            is_buffer = part.start >= weight_count
             # The weights move by share·(received − sent), which keeps the steps taken since. A
             # buffer is averaged with its current value instead, so that a variance stays positive.
             x.add_(share * (read(received, part) - (x if is_buffer else read(sent, part))))
+
+        edit_pieces(mix, self.algorithm.trainer, self._ranges)
 
     def savepoint(self, sent: Vector) -> Callable[[], None]:
         """Return a function that undoes `apply`. It puts back the model in the message `sent`. It
@@ -428,8 +439,10 @@ class ScaffoldRound(RoundWithState):
     # The tensors.
 
     def _put_model(self, messages: Vector) -> None:
-        for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
+        def put(place: Place, x: Tensor) -> None:
             x.copy_(read(messages, place.in_message))
+
+        edit_pieces(put, self.algorithm.trainer, self._ranges)
 
     def _weights_in(self, vectors: Tensor) -> Tensor:
         """Return the exchanged weights of [n, …] on the CPU, without a copy if possible."""

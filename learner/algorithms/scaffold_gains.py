@@ -14,6 +14,8 @@ from torch import Tensor
 
 MAX_GAIN = 0.7
 
+Sums = dict[int, Tensor]  # a piece's part of `Gains.sums`, [3, n] for each of its tensors
+
 
 class Gains:
     """Compares each tensor's next correction with its last one, piece by piece."""
@@ -33,11 +35,18 @@ class Gains:
             yield tensor, slice(start - part.start, stop - part.start)
             start = stop
 
-    def add(self, part: slice, last: Tensor, following: Tensor) -> None:
-        """Add a piece, [n, k], of the `last` correction and of the next one, `following`."""
+    def compare(self, part: slice, last: Tensor, following: Tensor) -> Sums:
+        """Compare a piece, [n, k], of the `last` correction and of the next one, `following`."""
         products = following * last, following.square(), last.square()
-        for tensor, values in self.tensors_in(part):
-            self.sums[:, :, tensor] += torch.stack([each[:, values].sum(1) for each in products])
+        return {
+            tensor: torch.stack([each[:, values].sum(1) for each in products])
+            for tensor, values in self.tensors_in(part)
+        }
+
+    def add(self, sums: Sums) -> None:
+        """Add a result of `compare`. The order of the calls affects the rounding."""
+        for tensor, of_tensor in sums.items():
+            self.sums[:, :, tensor] += of_tensor
 
     def result(self, overlap_share: float) -> Tensor:
         """Return the gains, [n, tensors]: (⟨next, last⟩ / max(‖next‖², ‖last‖²))², or 0 if the two

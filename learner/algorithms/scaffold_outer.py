@@ -31,6 +31,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
+from learner.aggregation.mean import row_norms
 from learner.job.damping import UNKNOWN
 
 MIN_DAMPING = 0.3
@@ -69,15 +70,15 @@ def next_damping_and_beta(
     damping = damping.masked_fill(is_unknown, 1.0)
 
     # δ estimates how far the owners' models were from their mean, as a share of its norm.
-    steps_length = _norm(evidence.steps_move) / damping.clamp(MIN_DAMPING, 1)
-    drift = steps_length * (1 / evidence.agreement - 1).sqrt() / _norm(evidence.model)
+    steps_length = row_norms(evidence.steps_move) / damping.clamp(MIN_DAMPING, 1)
+    drift = steps_length * (1 / evidence.agreement - 1).sqrt() / row_norms(evidence.model)
     closeness = 1 - drift.nan_to_num(0).clamp(max=MAX_DRIFT) / MAX_DRIFT
 
     # With an overlap, the steps react to a swing later, so tolerate less.
     tolerance = TOLERANCE * (closeness - overlap_share)
     trackers = evidence.mean_tracker.double(), evidence.last_mean_tracker.double()
     cosine = (trackers[0] * trackers[1]).sum(1, keepdim=True)
-    cosine /= _norm(trackers[0]) * _norm(trackers[1])
+    cosine /= row_norms(trackers[0]) * row_norms(trackers[1])
     # Without two mean trackers to compare, the cosine is NaN. The damping then recovers.
     steadiness = (cosine.to(drift.dtype) + tolerance).nan_to_num(TOLERANCE)
     damping = (damping * (DAMPING_SPEED * steadiness).exp()).clamp(MIN_DAMPING, 1)
@@ -106,8 +107,3 @@ def shorten(
     if gradient is not None:
         is_from_steps *= gradient.sign()
     weights.lerp_(shortened, is_from_steps.abs_())  # exact for 0 and 1
-
-
-def _norm(rows: Tensor) -> Tensor:
-    norms: Tensor = rows.norm(dim=1, keepdim=True)
-    return norms

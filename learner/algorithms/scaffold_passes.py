@@ -10,16 +10,16 @@ and `trained` all weights, including those that are not exchanged.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Protocol
 
 import torch
 from torch import Tensor
 
+from learner.aggregation.mean import joined_norm, row_norms
 from learner.aggregation.pieces import Vector, read, shifted
-from learner.algorithms.round import Round, edit_pieces, places
-from learner.algorithms.scaffold_gains import Gains
+from learner.algorithms.round import Place, Round, edit_pieces, map_places
+from learner.algorithms.scaffold_gains import Gains, Sums
 from learner.job.fields import MEAN_GRADIENT, Field
 
 # λ, the fraction of the correction that is kept from one round to the next. When a peer leaves, the
@@ -78,23 +78,24 @@ class WholePasses:
         return self._read(field, slice(0, 1))
 
     def mix_trackers(self, out: Tensor) -> Tensor:
-        def written_pieces() -> Iterator[Tensor]:
-            for place in places(self._round.weight_ranges):
-                piece = self._read(MEAN_GRADIENT, place.in_message)
-                out[:, place.in_model] = piece
-                yield piece
+        def mix(place: Place) -> Tensor:
+            piece = self._read(MEAN_GRADIENT, place.in_message)
+            out[:, place.in_model] = piece
+            return row_norms(piece)
 
-        return norm_of(written_pieces())
+        return joined_norm(map_places(mix, self._round.weight_ranges, peers=len(out)))
 
     @torch.inference_mode()
     def update(self, vectors: Vectors, share: Tensor) -> Gains:
         algorithm = self._round.algorithm
+        weight_count = self._round.weight_count
         gains = Gains(self._round.tensor_sizes, len(share))
-        for place, x in edit_pieces(algorithm.trainer, algorithm.exchanged_ranges):
+
+        def update_piece(place: Place, x: Tensor) -> Sums:
             part = place.in_message
             x.copy_(read(self._mixed, part))
-            if part.start >= self._round.weight_count:  # a buffer
-                continue
+            if part.start >= weight_count:  # a buffer
+                return {}
             mean_tracker = vectors.mean_tracker[:, place.in_model].to(x.dtype)
             move = x - vectors.start[:, part]
             is_downhill = move.sign().mul_(mean_tracker).sign_().neg_().relu_()
@@ -107,20 +108,16 @@ class WholePasses:
             correction = KEPT * last
             correction.addcmul_(gradient + correction, -share)
             correction.addcmul_(mean_tracker, share.sign())
-            gains.add(part, last, correction)
+            sums = gains.compare(part, last, correction)
             vectors.correction[:, part] = correction
             cap = gradient.abs().mul_(CAP)
             vectors.capped[:, place.in_model] = correction.clamp_(-cap, cap)
+            return sums
+
+        for sums in edit_pieces(update_piece, algorithm.trainer, algorithm.exchanged_ranges):
+            gains.add(sums)
         return gains
 
     def _read(self, field: Field, part: slice) -> Tensor:
         values = read(self._mixed, shifted(part, self._round.spans[field].start))
         return values if values.dim() == 2 else values[None]
-
-
-def norm_of(parts: Iterable[Tensor]) -> Tensor:
-    """Return each peer's Euclidean norm, [n, 1], from the pieces of the vectors."""
-    with torch.inference_mode():
-        norms = [torch.linalg.vector_norm(piece, dim=1) for piece in parts]
-    norm: Tensor = torch.stack(norms, 1).norm(dim=1, keepdim=True)
-    return norm

@@ -5,6 +5,7 @@ The codecs work piece by piece, so no decoded copy of a large model has to be in
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -14,7 +15,8 @@ from torch.nn.functional import pad
 
 from learner import seeds
 from learner.aggregation.mean import finite_rows
-from learner.aggregation.pieces import Chain, Computed, Vector, pieces, shifted
+from learner.aggregation.pieces import Chain, Computed, Vector, map_pieces, piece_values, shifted
+from learner.kernels.blocks import CHUNK_VALUES
 
 BLOCK = 256  # values that share a scale in int8
 TINY = torch.finfo(torch.float32).tiny
@@ -53,8 +55,7 @@ class Floats:
 
     def encode(self, message: Vector, span: slice, out: memoryview, origin: Origin) -> None:
         values = torch.frombuffer(out, dtype=self.dtype)
-        for part in pieces(0, len(values)):
-            values[part] = message[shifted(part, span.start)]
+        map_pieces(lambda part: values[part].copy_(message[shifted(part, span.start)]), len(values))
 
     def decode(self, data: memoryview, count: int) -> Vector:
         values = torch.frombuffer(data, dtype=self.dtype)
@@ -83,22 +84,40 @@ class Int8:
 
     def encode(self, message: Vector, span: slice, out: memoryview, origin: Origin) -> None:
         integers, scales = _integers_and_scales(out)
-        seed = origin.seed + self.seed_offset
-        generator = seeds.generator(seed, origin.part, f"wire {origin.round}")
-        noise = None
-        for part in pieces(0, span.stop - span.start):
+        count = span.stop - span.start
+        draw_noise = self._noise(origin, count)
+
+        def encode_piece(part: slice) -> None:
             values = message[shifted(part, span.start)]
             if missing := -len(values) % BLOCK:
                 values = pad(values, (0, missing))
             blocks = values.reshape(-1, BLOCK)
-            if noise is None or not self.reuses_noise:
-                noise = torch.rand(blocks.shape, generator=generator)
+            noise = draw_noise(part.start, len(blocks))
             # The largest magnitude becomes 127. TINY avoids a division by 0 in a block of zeros.
             scale = blocks.abs().amax(1, keepdim=True).clamp_min_(TINY).div_(127)
             # floor(value / scale + u), with u uniform in [0, 1), is value / scale on average.
-            rounded = torch.addcdiv(noise[: len(blocks)], blocks, scale).floor_().clamp_(-127, 127)
+            rounded = torch.addcdiv(noise, blocks, scale).floor_().clamp_(-127, 127)
             integers[_blocks(part)] = rounded
             scales[_blocks(part)] = scale
+
+        map_pieces(encode_piece, count)
+
+    def _noise(self, origin: Origin, count: int) -> Callable[[int, int], Tensor]:
+        """Return a function that takes a piece's start and its number of blocks, and gives uniform
+        noise for them, [blocks, BLOCK]."""
+        seed = origin.seed + self.seed_offset
+        purpose = f"wire {origin.round}"
+        generators = [seeds.generator(seed, origin.part, purpose)]
+        if self.reuses_noise:
+            max_blocks = -(-min(count, piece_values(count)) // BLOCK)
+            noise = torch.rand(max_blocks, BLOCK, generator=generators[0])
+            return lambda _, blocks: noise[:blocks]
+        # The chunks are encoded in any order, so each has its own generator.
+        for start in range(CHUNK_VALUES, count, CHUNK_VALUES):
+            generators.append(seeds.generator(seed, origin.part, f"{purpose} at {start}"))
+        return lambda start, blocks: torch.rand(
+            blocks, BLOCK, generator=generators[start // CHUNK_VALUES]
+        )
 
     def decode(self, data: memoryview, count: int) -> Vector:
         return ScaledBlocks(*_integers_and_scales(data))
@@ -128,7 +147,7 @@ def is_finite(vector: Vector, size: int) -> bool:
         case Chain():  # a concatenation; `links` has each vector with its length
             return all(is_finite(link, count) for count, link in vector.links)
         case _:
-            return all(finite_rows(vector[part][None])[0] for part in pieces(0, size))
+            return all(map_pieces(lambda part: finite_rows(vector[part][None])[0], size))
 
 
 def _blocks(part: slice) -> slice:

@@ -31,7 +31,7 @@ from gossipd.system.scratch import IN_MEMORY, Scratch
 from gossipd.tasks.task import Task
 from learner.aggregation.pieces import write
 from learner.algorithms.base import Algorithm
-from learner.algorithms.round import edit_pieces
+from learner.algorithms.round import Place, edit_pieces
 from learner.data.dataset import Dataset
 from learner.data.disk.readers import select
 from learner.data.read_ahead import portion_size
@@ -194,12 +194,15 @@ class Influence:
             with_it = self._evaluate()
         if with_it is None:
             return None
+
         # Remove the message from the trainer's model x, piece by piece and in place. Meanwhile
         # `model` holds the old x, from which it is restored.
-        for place, x in edit_pieces(trainer, ranges):
+        def remove(place: Place, x: Tensor) -> None:
             step = weight / (1 - weight) * (x - model[:, place.in_message])
             model[:, place.in_message] = x
             x.add_(step)
+
+        edit_pieces(remove, trainer, ranges)
         try:
             without = self._evaluate()
         finally:

@@ -33,17 +33,9 @@ import numpy
 import zstandard
 from numpy.typing import NDArray
 
-from learner.kernels.blocks import (
-    BLOCK_VALUES,
-    ZEROS,
-    Block,
-    Blocks,
-    Bytes,
-    Floats,
-    Levels,
-    in_threads,
-)
+from learner.kernels.blocks import BLOCK_VALUES, ZEROS, Block, Blocks, Bytes, Floats, Levels
 from learner.kernels.loading import kernels
+from learner.kernels.threads import in_threads
 
 # A *block* is a short range of one tensor. A *chunk* is a series of blocks that one thread
 # compresses together. A `Read` returns a vector's values in a block.

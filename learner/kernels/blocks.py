@@ -6,7 +6,6 @@ import math
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from itertools import accumulate, chain, groupby, pairwise
 from typing import Any, TypeVar
@@ -17,6 +16,7 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from learner.errors import LearnerError
+from learner.kernels.threads import in_threads
 from learner.model.vector import ANOTHER_MODEL
 
 T = TypeVar("T")
@@ -63,15 +63,17 @@ class Blocks:
                     part = slice(start, min(stop, start + BLOCK_VALUES))
                     self._blocks.append(Block(len(self._blocks), tensor, part))
         self.starts = numpy.array([block.part.start for block in self])
-        chunks = groupby(self, lambda block: block.part.start // CHUNK_VALUES)
-        self.chunks = [list(blocks) for _, blocks in chunks]
+        self.chunks = self._grouped(CHUNK_VALUES)
 
     def __iter__(self) -> Iterator[Block]:
         return iter(self._blocks)
 
-    def map(self, work: Callable[[Block], T]) -> list[T]:
-        """Run `work` on each block, with the chunks in parallel. Return the results in order."""
-        by_chunk = in_threads(lambda chunk: [work(block) for block in chunk], self.chunks)
+    def map(self, work: Callable[[Block], T], *, vectors: int = 1) -> list[T]:
+        """Run `work` on each block, with the chunks in parallel. Return the results in order.
+
+        If `work` reads the messages of many `vectors`, a thread takes fewer blocks at a time."""
+        chunks = self.chunks if vectors == 1 else self._grouped(math.ceil(CHUNK_VALUES / vectors))
+        by_chunk = in_threads(lambda chunk: [work(block) for block in chunk], chunks)
         return list(chain.from_iterable(by_chunk))
 
     def by_tensor(self, operation: numpy.ufunc, results: Any) -> NDArray[numpy.float64]:
@@ -114,6 +116,10 @@ class Blocks:
             beginnings.append(replace(block, part=slice(block.part.start, stop)))
         return beginnings
 
+    def _grouped(self, values: int) -> list[list[Block]]:
+        groups = groupby(self, lambda block: block.part.start // values)
+        return [list(blocks) for _, blocks in groups]
+
     def _overlapping(self, part: slice) -> list[Block]:
         if part.start == part.stop:
             return []
@@ -131,12 +137,3 @@ def even_cuts(values: int, parts: int) -> list[int]:
 def _as_array(row: Tensor) -> NDArray[Any]:
     """Return a view of float32 or bfloat16 [1, k] on the CPU, as `Floats` or `Halves`."""
     return (row.view(torch.uint16) if row.dtype == torch.bfloat16 else row)[0].numpy()
-
-
-def in_threads(work: Callable[..., T], *arguments: Sequence[Any]) -> list[T]:
-    """Like `map`, with as many threads as PyTorch has. The threads end before it returns."""
-    threads = min(torch.get_num_threads(), len(arguments[0]))
-    if threads <= 1:
-        return list(map(work, *arguments))
-    with ThreadPoolExecutor(threads) as pool:
-        return list(pool.map(work, *arguments))

@@ -38,9 +38,8 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.messages import Message as OwnerMessage
-from gossipd.script.model.buckets import norms
 from gossipd.script.protocol import Message
-from learner.aggregation.mean import finite_rows
+from learner.aggregation.mean import finite_rows, norm_of
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
 from learner.job.plans import UNPLANNED
@@ -722,7 +721,7 @@ class ScriptTrainer:
             raise LearnerError("model", NOT_FINITE)
 
     def _parameter_norm(self) -> float:
-        return norms([self.x[0, : self.layout.trained]], 2)[0]
+        return float(norm_of(self.x, self.layout.trained))
 
     def state(self, *, copy: bool = True) -> State:
         """The model or a copy of it, and what is known about the script and its last turns."""

@@ -111,7 +111,7 @@ def test_each_tensor_has_the_gain_that_its_last_correction_has_earned():
     following = torch.tensor([[1, 1, 0.5, 0.5, 0.5, -1, 2]])
     gains = Gains([2, 3, 1, 1], peers=1)
     for part in slice(0, 3), slice(3, 7):
-        gains.add(part, last[:, part], following[:, part])
+        gains.add(gains.compare(part, last[:, part], following[:, part]))
     assert gains.result(0)[0].tolist() == pytest.approx([0.7, 0.25, 0, 0.25])
     assert gains.result(0.5)[0].tolist() == pytest.approx([0.7, 0.5, 0.5, 0.5])
 

@@ -32,7 +32,16 @@ from learner.exchange.level_code import Decoded, LevelCode, Read
 from learner.exchange.planned_messages import TRACKER_SHARE
 from learner.exchange.sliced import joint_state, tracker_code
 from learner.exchange.sliced.reducer import Reducer, weights_in
-from learner.exchange.sliced.slice_code import HELD, HIGH, LOW, SliceMessage, Slicing, Summary
+from learner.exchange.sliced.slice_code import (
+    HELD,
+    HIGH,
+    LOW,
+    Slice,
+    SliceMessage,
+    Slicing,
+    Summary,
+    map_messages,
+)
 from learner.exchange.sliced.tracker_code import Tracker
 from learner.exchange.wire_format import split
 from learner.job.fields import HAS_GRADIENT, LOG_NORM, Field
@@ -171,8 +180,11 @@ class SlicedMember:
         weights = self._round.own_weights()
         start = self._joint.start
         remainder = self._joint.remainder()
-        for block in self._round.blocks:
+
+        def keep_own_share(block: Block) -> None:
             remainder[block.part] = command.own_share * (weights(block) - start[block.part])
+
+        self._round.blocks.map(keep_own_share)
         self.bounds_apart = self._bounds_of(weights)
 
     def _encode(self, command: EncodeSlices) -> list[bytes]:
@@ -213,8 +225,9 @@ class SlicedMember:
         if (apart := self.bounds_apart) is not None:
             sent_bounds[LOW] = numpy.minimum(bounds[LOW], apart[LOW])
             sent_bounds[HIGH] = numpy.maximum(bounds[HIGH], apart[HIGH])
-        return [
-            slice.write(
+
+        def write(slice: Slice) -> bytes:
+            return slice.write(
                 SliceMessage(
                     slice.cut(changes),
                     None if tracker is None else slice.cut_tracker(tracker),
@@ -223,13 +236,14 @@ class SlicedMember:
                     summary,
                 )
             )
-            for slice in self._slicing_of(command.parts).slices
-        ]
+
+        return map_messages(write, self._slicing_of(command.parts).slices)
 
     def _reduce(self, command: ReduceSlice, payload: Received) -> tuple[tuple[int, ...], bytes]:
         """Return the positions of the invalid changes, and the result of the others."""
         slice = self._slicing_of(command.parts).slices[command.number]
-        messages = list(map(slice.read_change, split(payload, command.sizes)))
+        changes = split(payload, command.sizes)
+        messages = map_messages(Slice.read_change, [slice] * len(changes), changes)
         rejected = tuple(position for position, message in enumerate(messages) if message is None)
         weighted = zip(command.weights, messages, strict=True)
         valid = [(weight, message) for weight, message in weighted if message is not None]
@@ -253,8 +267,10 @@ class SlicedMember:
         payloads = split(payload, [*sizes, *layout.judged_sizes])
         results = {}
         rejected = []
-        for number, reducer, data in zip(layout.slices, command.others, payloads, strict=False):
-            if (result := slicing.slices[number].read_result(data)) is None:
+        slices = [slicing.slices[number] for number in layout.slices]
+        messages = map_messages(Slice.read_result, slices, payloads[: len(sizes)])
+        for number, reducer, result in zip(layout.slices, command.others, messages, strict=False):
+            if result is None:
                 rejected.append(reducer.sender)
             else:
                 results[number] = result
@@ -300,14 +316,20 @@ class SlicedMember:
         missing or invalid."""
         if len(changes) != len(slicing.slices):
             return None
+        decoded = map_messages(Slice.read_change, slicing.slices, changes)
+        messages = [message for message in decoded if message is not None]
+        if len(messages) < len(changes):
+            return None
         reference = self._round.reference()
         model = numpy.empty(self._round.algorithm.fragments.values, numpy.float32)
-        for slice, data in zip(slicing.slices, changes, strict=True):
-            if (message := slice.read_change(data)) is None:
-                return None
-            for block, own in zip(slice.blocks, slice.own_blocks, strict=True):
-                start = reference.start[block.part]
-                model[block.part] = weights_in(message, own, reference.values(block), start)
+
+        def decode(block: Block) -> None:
+            number, own = slicing.place_of(block)
+            start = reference.start[block.part]
+            model[block.part] = weights_in(messages[number], own, reference.values(block), start)
+
+        self._round.blocks.map(decode)
+        for slice, message in zip(slicing.slices, messages, strict=True):
             model[self._round.weight_count + slice.buffers] = message.buffers
         return torch.from_numpy(model)
 

@@ -89,7 +89,7 @@ class Reducer:
             base = reference.values(slice.blocks[own.index]) if has_zeroed else ZEROS
             changes.add_to(wanted[own.index], own, -1.0, base)
 
-        slice.own_blocks.map(add_mean)
+        slice.own_blocks.map(add_mean, vectors=len(terms))
         changes = slice.code.quantize(
             lambda own: wanted[own.index],
             bits,
@@ -111,7 +111,7 @@ class Reducer:
             for share, tracker in trackers:
                 tracker.rest.add_to(wanted[own.index], own, share)
 
-        slice.own_blocks.map(add_mean)
+        slice.own_blocks.map(add_mean, vectors=len(trackers))
         mean = slice.code.quantize(lambda own: wanted[own.index], bits)
         slice.own_blocks.map(lambda own: mean.add_to(wanted[own.index], own, -1.0))
         factors = weighted_sum(

@@ -10,8 +10,9 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import Any, TypeVar
 
 import msgspec
 import numpy
@@ -23,8 +24,11 @@ from learner.algorithms.scaffold import are_possible_scalars
 from learner.exchange.level_code import Coded, Decoded, LevelCode
 from learner.exchange.planned_messages import finite_floats
 from learner.exchange.sliced.tracker_code import MAX_FACTOR, Tracker
-from learner.kernels.blocks import Block, Blocks, Floats
+from learner.kernels.blocks import CHUNK_VALUES, Block, Blocks, Floats
+from learner.kernels.threads import in_threads
 from learner.protocol.channel import Buffer
+
+T = TypeVar("T")
 
 # The rows of `SliceMessage.bounds`: the smallest and the largest value of each block's tensor. HELD
 # is 1 for a tensor that the turn has left equal to the joint model's, such as a frozen layer.
@@ -135,6 +139,20 @@ class Slice:
         if (numpy.abs(factors) > MAX_FACTOR).any():
             raise ValueError("a factor is out of range")
         return Tracker(factors, self.code.decode(rest))
+
+
+def map_messages(
+    work: Callable[..., T], slices: Sequence[Slice], *arguments: Sequence[Any]
+) -> list[T]:
+    """Like `map`, for reading or writing a message about each of `slices`.
+
+    With few members, the threads share the chunks of each message. With many, a message has few
+    chunks, so they share the messages.
+    """
+    chunk_counts = [slice.own_blocks.sizes.sum() / CHUNK_VALUES for slice in slices]
+    if sum(chunk_counts) <= 1 or len(slices) <= max(chunk_counts):
+        return list(map(work, slices, *arguments))
+    return in_threads(work, slices, *arguments)
 
 
 def _is_possible(summary: Summary) -> bool:
