@@ -25,6 +25,7 @@ from gossipd.private import Secret
 from learner import lab
 from learner.data.dataset import load_job
 from learner.errors import LearnerError
+from learner.gpu_cost import describe_cost
 from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.lab import comparison
@@ -76,6 +77,7 @@ def answer(question: TryGpu) -> Checked:
             f"large model, {algorithm}": partial(_as_peer, algorithm)
             for algorithm in ("qg-dsgdm", "dpsgd")
         }
+        trials["cost"] = describe_cost
     works = True
     for name, trial in trials.items():
         try:

@@ -11,7 +11,7 @@ import torch
 from cli import gossipd
 from gossipd_study.results.comparison import answers, compared
 from gossipd_study.results.prediction import answered
-from learner import gpu_trial, lab, programs
+from learner import gpu_cost, gpu_trial, lab, programs
 from learner.errors import LearnerError, explaining_gpu_memory
 from learner.lab.conditions import Conditions
 from learner.privacy import budget
@@ -127,6 +127,8 @@ def command(gpu, script, monkeypatch, capsys):
     monkeypatch.setattr(programs, "ask", lambda question, reach=None: gpu_trial.answer(question))
     monkeypatch.setitem(gpu_trial.JOBS, "convolutions", {"model": ONE_BY_ONE})
     monkeypatch.setattr(gpu_trial, "LARGE", {"name": "mlp"})
+    for name, value in {"LAYERS": 1, "WIDTH": 64, "BATCH": (1, 2), "LEGS": 2}.items():
+        monkeypatch.setattr(gpu_cost, name, value)
     arguments = gossipd.parser().parse_args(["gpu"])
     return lambda: (arguments.run(arguments), capsys.readouterr().out)
 
@@ -135,7 +137,8 @@ def test_an_owner_gets_a_report_of_the_gpu(command):
     code, report = command()
     assert code == 0, report
     assert "fakegpu:0: Fake GPU" in report
-    assert report.count("\nok ") == len(gpu_trial.JOBS) + 5
+    assert report.count("\nok ") == len(gpu_trial.JOBS) + 6
+    assert "a fragment's sync delays the steps by" in report
     assert "--compare: scaffold, compressed to 2 bits" in report
 
 
