@@ -246,7 +246,7 @@ class Peer:
         # (`check_idling`), or if GradScaler skips every step.
         if training.optimizers is not None:
             self._calls_since_optimizer_step += 1
-            training.handover.check_idling(self._calls_since_optimizer_step)
+            training.handover.mistakes.check_idling(self._calls_since_optimizer_step)
             if (
                 self._calls_since_optimizer_step == SKIPPED_CALLS
                 and not turns.local.losses.is_finite()

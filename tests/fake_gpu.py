@@ -6,7 +6,8 @@ fail:
 - an operation on tensors of both devices, except copies, indices and 0-dimensional CPU tensors;
 - `.numpy()` of its tensors, a CPU generator for its random numbers, and any use after a fork;
 - with `Card`'s settings: too much memory, and float64 (as on Apple's GPU).
-It does not show speed, races between streams, a kernel's own memory, or kernels that a GPU lacks.
+A download on a stream of its own happens as late as it may: when its event is awaited. The device
+does not show speed, other races between streams, a kernel's own memory, or missing kernels.
 
 A backend cannot be removed again, so `install` is for processes of their own. Tests on this device
 are in files named gpu_*.py, which tests/test_on_fake_gpu.py runs. To run one of them:
@@ -19,6 +20,7 @@ import functools
 import gc
 import math
 import os
+import threading
 import types
 import weakref
 from dataclasses import dataclass
@@ -31,6 +33,7 @@ from torch.utils import backend_registration
 NAME = "fakegpu"
 CPU, AS_CPU = torch.device("cpu"), DispatchKeySet(DispatchKey.CPU)
 COPIES = ("copy_", "_to_copy", "_copy_from", "_foreach_copy_")
+READS = ("_local_scalar_dense", "equal", "nonzero")
 INDEXING = ("index", "index_put", "index_put_", "_index_put_impl_")
 LEFT_TO_TORCH = ("_unsafe_view", "unsafe_split", "_fused_sdp_choice")
 PRODUCTS = ("linear", "matmul", "mm", "bmm", "addmm", "baddbmm")
@@ -48,6 +51,9 @@ class Card:
     used_bytes: int = 0
     peak_bytes: int = 0
     bytes_to_cpu: int = 0
+    bytes_to_gpu: int = 0
+    blocking_bytes: int = 0  # of both, those that were pageable or on the stream of the steps
+    waits: int = 0  # how often the CPU has waited for the stream of the steps
 
     def allocate(self, size_bytes):
         if self.used_bytes + size_bytes > self.size_bytes:
@@ -59,7 +65,29 @@ class Card:
         self.used_bytes -= size_bytes
 
 
+class Stream:
+    """Keeps its downloads until an event is awaited."""
+
+    def __init__(self, device=None):
+        self.downloads = []
+
+    def wait_stream(self, other):
+        pass
+
+    def record_event(self):
+        downloads = self.downloads
+        self.downloads = []
+
+        def synchronize():
+            while downloads:
+                downloads.pop(0)()
+
+        return types.SimpleNamespace(synchronize=synchronize)
+
+
 card = Card()
+_main_stream = Stream()
+_thread = threading.local()
 _random = torch.Generator()
 _generators = {}  # those that were made for the device, by their address
 _first_user = functools.cache(os.getpid)
@@ -82,11 +110,13 @@ def gpu(monkeypatch):
 def install():
     """Add the device to this process, before its first backward pass."""
     backend_registration._setup_privateuseone_for_python_backend(NAME, _device_module())
-    torch.accelerator.is_available = lambda: False  # it has no streams and no pinned memory
+    torch.accelerator.is_available = lambda: False  # or torch would use its streams
     torch.accelerator.current_accelerator = lambda check_available=False: None
     torch.autograd.set_multithreading_enabled(False)
     torch.__future__.set_swap_module_params_on_conversion(True)  # model.to keeps its Parameters
     torch.Generator = _AnyGenerator("Generator", (), {})
+    torch.empty = functools.partial(_empty, torch.empty)
+    torch.Tensor.record_stream = lambda tensor, stream: None
     clone = torch.UntypedStorage.clone
     torch.UntypedStorage.clone = lambda storage: (
         _storage_on_gpu(clone(storage.host)) if storage.device.type == NAME else clone(storage)
@@ -107,6 +137,9 @@ def _device_module():
         device=lambda _: contextlib.nullcontext(),
         get_device_name=lambda _: "Fake GPU",
         synchronize=lambda *_: None,
+        Stream=Stream,
+        stream=_using_stream,
+        current_stream=lambda *_: getattr(_thread, "stream", _main_stream),
         manual_seed_all=_random.manual_seed,
         get_rng_state=lambda *_: _random.get_state(),
         set_rng_state=lambda state, *_: _random.set_state(state),
@@ -117,6 +150,22 @@ def _device_module():
         reset_peak_memory_stats=lambda _: setattr(card, "peak_bytes", card.used_bytes),
     )
     return module
+
+
+@contextlib.contextmanager
+def _using_stream(stream):
+    _thread.stream = stream
+    try:
+        yield
+    finally:
+        del _thread.stream
+
+
+def _empty(empty, *args, pin_memory=False, **kwargs):
+    tensor = empty(*args, **kwargs)
+    if pin_memory:
+        tensor.untyped_storage().is_locked = True
+    return tensor
 
 
 class _AnyGenerator(type):
@@ -162,8 +211,11 @@ def _compute(op, *args, **kwargs):
     pairs = {id(one): (one, _as_cpu(one)) for one in given if _is_on_gpu(one)}
     ends_on_cpu = (args[0].device if name == "copy_" else kwargs.get("device")) == CPU
     card.kernels += 1
-    if ends_on_cpu and name in COPIES:
-        card.bytes_to_cpu += sum(here.nbytes for _, here in pairs.values())
+    card.waits += name in READS
+    if name in COPIES and _is_left_to_stream(name, args, kwargs):
+        (source,) = pairs.values()
+        _thread.stream.downloads.append(lambda: args[0].copy_(source[1]))
+        return args[0]
 
     def argument(one):
         if isinstance(one, torch.device) and one.type == NAME:
@@ -184,6 +236,35 @@ def _compute(op, *args, **kwargs):
         return known[id(one)] if id(one) in known else _as_gpu(one)
 
     return _map(result, found)
+
+
+def _is_left_to_stream(name, args, kwargs):
+    """Count a copy between the devices, and return whether it is a download that happens later."""
+    if name == "_foreach_copy_":
+        for pair in zip(args[0], args[1], strict=True):
+            _is_left_to_stream("copy_", pair, {})
+        return False
+    source = args[1] if name == "copy_" else args[0]
+    if name == "_to_copy":
+        is_to_cpu = (kwargs.get("device") or source.device) == CPU
+        host = source
+    else:
+        target = args[0] if name == "copy_" else args[1]
+        is_to_cpu = target.is_cpu
+        host = target if is_to_cpu else source
+    if is_to_cpu == source.is_cpu:
+        return False
+    if is_to_cpu:
+        card.bytes_to_cpu += source.nbytes
+    else:
+        card.bytes_to_gpu += source.nbytes
+    is_non_blocking = kwargs.get("non_blocking") or (len(args) > 2 and args[2])
+    is_locked = hasattr(host.untyped_storage(), "is_locked")
+    if is_non_blocking and is_locked and hasattr(_thread, "stream"):
+        return is_to_cpu
+    card.waits += 1
+    card.blocking_bytes += source.nbytes
+    return False
 
 
 def _flat(values):

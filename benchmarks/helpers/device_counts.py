@@ -207,8 +207,9 @@ def count_round(model: nn.Module, algorithm: str, *, reports_loss: bool) -> Coun
     return counting
 
 
-def _install_device() -> None:
-    """Load it by its path, because `tests` may be another release's or none."""
+def install_device() -> Any:
+    """Add the device, and return its `Card`. Load it by its path, because `tests` may be another
+    release's or none."""
     path = Path(__file__).resolve().parents[2] / "tests" / "fake_gpu.py"
     spec = importlib.util.spec_from_file_location("fake_gpu", path)
     assert spec is not None
@@ -216,6 +217,7 @@ def _install_device() -> None:
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     module.install()
+    return module.card
 
 
 def main() -> None:
@@ -226,7 +228,7 @@ def main() -> None:
     parser.add_argument("--verbose", action="store_true", help="list the operations on stderr")
     options = parser.parse_args()
     torch.set_num_threads(1)
-    _install_device()
+    install_device()
     model = resnet_50(options.width).to(DEVICE)
     rounds = [count_round(model, options.algorithm, reports_loss=loss) for loss in (True, False)]
     if options.verbose:

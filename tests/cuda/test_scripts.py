@@ -108,6 +108,15 @@ def test_an_owner_may_have_two_processes(network, device, way):
     assert_one_good_model(network, way, [device] * 2, processes=2)
 
 
+@pytest.mark.parametrize(
+    ("way", "processes"),
+    [("convolutions", 1), ("bfloat16", 1), ("fused-scaler", 1), ("ddp", 2), ("fsdp", 2)],
+)
+def test_fragments_are_streamed_beside_the_steps(network, device, way, processes):
+    settings = "plan = {bits = 3, fragments = 4}"
+    assert_one_good_model(network, way, [device] * 2, settings, processes=processes)
+
+
 def test_secure_aggregation_works(network, device):
     assert_one_good_model(network, "plain", [device] * 3, "privacy.secure_aggregation = true")
 

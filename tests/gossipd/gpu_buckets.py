@@ -5,9 +5,11 @@ import torch
 from torch import nn
 
 from benchmarks.helpers.device_counts import Counting, count_round
+from gossipd.script.correction.bundles import LARGE_VALUES
 from gossipd.script.correction.correctable import script_bytes
-from gossipd.script.correction.gradients import LARGE_VALUES, GradientCorrection
+from gossipd.script.correction.gradients import GradientCorrection
 from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.model.buckets import Downloads
 from gossipd.script.model.tensors import Tensors, dimension
 from gossipd.script.processes.ranks import Ranks
 from tests.fake_gpu import NAME
@@ -50,7 +52,7 @@ def ones_for(sizes):
 @pytest.mark.usefixtures("gpu")
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 def test_a_step_moves_at_most_32_bytes_for_each_weight(dtype):
-    sizes = [4 * LARGE_VALUES, 1000] * 2
+    sizes = [LARGE_VALUES, 1000] * 2
     optimizer, hook = corrected(sizes, dtype)
     hook.begin_turn(ones_for(sizes))
     optimizer.step()
@@ -59,7 +61,7 @@ def test_a_step_moves_at_most_32_bytes_for_each_weight(dtype):
     assert 15 < counting.moved_bytes / sum(sizes) <= 32
 
 
-@pytest.mark.parametrize("sizes", [[2 * LARGE_VALUES] * 40, [1000] * 200, [12_000_000, 10]])
+@pytest.mark.parametrize("sizes", [[LARGE_VALUES] * 10, [1000] * 200, [20_000_000, 10]])
 @pytest.mark.parametrize("has_scaler", [False, True])
 def test_the_correction_takes_no_more_memory_than_was_checked(gpu, sizes, has_scaler):
     optimizer, hook = corrected(sizes)
@@ -103,7 +105,33 @@ def round_on(device, *, moves_first):
 @pytest.mark.parametrize("moves_first", [True, False])
 @pytest.mark.parametrize("large_values", [1, 10, LARGE_VALUES])
 def test_a_round_gives_the_results_of_the_cpu(monkeypatch, moves_first, large_values):
-    monkeypatch.setattr("gossipd.script.correction.gradients.LARGE_VALUES", large_values)
+    monkeypatch.setattr("gossipd.script.correction.bundles.LARGE_VALUES", large_values)
     torch.testing.assert_close(
         *(round_on(device, moves_first=moves_first) for device in (NAME, "cpu"))
     )
+
+
+def test_a_download_has_the_values_of_its_start_although_steps_go_on(gpu):
+    weights = torch.ones(6, device=NAME)
+    arrived = {}
+    downloads = Downloads()
+    named = zip(weights.split(3), "ab", strict=True)
+    downloads.start(named, lambda pairs: arrived.update((name, part) for part, name in pairs))
+    weights += 1
+    assert not arrived
+    downloads.finish()
+    assert {name: part.tolist() for name, part in arrived.items()} == dict.fromkeys("ab", [1] * 3)
+    assert gpu.waits == 0
+
+
+@pytest.mark.parametrize("rate", [0.0, 0.5])
+def test_a_lookahead_does_not_wait_for_a_rate_on_the_device(gpu, rate):
+    weight = nn.Parameter(torch.ones(4, device=NAME))
+    weight.grad = torch.ones_like(weight)
+    optimizer = torch.optim.SGD([weight], torch.full((), rate, device=NAME))
+    hook = GradientCorrection(Optimizers(optimizer), lambda: [weight], Ranks())
+    hook.begin_turn(ones_for([4]))
+    waits = gpu.waits
+    hook._correct(optimizer)
+    assert gpu.waits == waits
+    assert weight.tolist() == [2 if rate else 1] * 4

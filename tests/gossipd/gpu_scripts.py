@@ -5,6 +5,9 @@ import torch
 from torch import nn
 
 import gossipd
+from benchmarks.helpers.device_counts import resnet_50
+from benchmarks.helpers.streamed_counts import count_legs
+from gossipd.script.model.buckets import COPY_VALUES
 from learner.protocol.messages import Snapshot
 from tests.fake_gpu import NAME
 from tests.gossipd import streamed_script
@@ -47,9 +50,48 @@ def test_a_script_moves_its_model_and_gossipd_keeps_no_copy_there(
     assert "differ" not in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("copy_values", [50, COPY_VALUES])
 @pytest.mark.parametrize("form", ["plain", "channels_last"])
-def test_a_model_on_the_device_is_streamed_as_on_the_cpu(gpu, folder, training, form):
+def test_a_model_on_the_device_is_streamed_as_on_the_cpu(
+    gpu, folder, training, monkeypatch, form, copy_values
+):
+    for module in ("model.shares", "model.buckets", "transport.fragments"):
+        monkeypatch.setattr(f"gossipd.script.{module}.COPY_VALUES", copy_values)
     expected, _ = final_model(folder, training, lambda: streamed_script.train("plain"))
     weights, joint = final_model(folder, training, lambda: streamed_script.train(form, NAME))
     assert weights.equal(joint)
     assert (weights - expected).abs().max() < 5e-4
+
+
+def test_16_bits_are_streamed_with_their_remainders_as_on_the_cpu(gpu, folder, training):
+    _, expected = final_model(folder, training, lambda: streamed_script.train("bfloat16"))
+    _, joint = final_model(folder, training, lambda: streamed_script.train("bfloat16", NAME))
+    assert joint.equal(expected)
+
+
+def test_weights_that_are_pruned_in_flight_stay_zero(gpu, folder, training):
+    pruned = torch.arange(40) % 3 == 0
+
+    def train():
+        weights = nn.ParameterList(torch.ones(8) for _ in range(5)).to(NAME)
+        optimizer = torch.optim.SGD(weights.parameters(), 0.01)
+        peer = gossipd.attach(weights, optimizer)
+        while not peer.finished:
+            step = peer.steps_done + 1
+            for weight, mask in zip(weights, pruned.to(NAME).split(8), strict=True):
+                weight.grad = torch.ones_like(weight).masked_fill(mask & (step >= 13), 0)
+                weight.data.masked_fill_(mask & (step == 13), 0)
+            optimizer.step()
+        return torch.cat(list(weights)).cpu()
+
+    weights, _ = final_model(folder, training, train)
+    assert (weights == 0).equal(pruned)
+
+
+@pytest.mark.usefixtures("folder")
+def test_only_a_sync_waits_for_the_device_and_each_value_comes_down_once(gpu):
+    counts = count_legs(resnet_50(4).to(NAME), gpu)
+    assert counts["waits_without_sync"] == 0
+    assert counts["kernels_per_step"] <= 7
+    assert 8 <= counts["bytes_down"] < 8.5  # a weight and its mean gradient, and some buffers
+    assert counts["blocking_bytes"] < 0.2  # the guard's norms

@@ -1,14 +1,19 @@
 """One training in several forms, which must all end with the same model while it is streamed.
 
-For torchrun, the arguments are the form and a file for the weights.
+For torchrun, the arguments are the form and a file for the weights. A form that ends with "apart"
+has its second process on another machine.
 """
 
 import sys
+from pathlib import Path
 
 import torch
 from torch import distributed, nn
 
 import gossipd
+from gossipd.script.model.tensors import Tensors
+from gossipd.script.processes import common_memory
+from gossipd.script.transport.fragments import Fragments
 
 
 def train(form, device="cpu"):
@@ -18,7 +23,10 @@ def train(form, device="cpu"):
     model = nn.Sequential(*layers).to(device)
     inputs = torch.randn(5, 8, 2, 5, 5).to(device)
     targets = torch.randn(5, 8, 3).to(device)
-    if form == "channels_last":
+    if form == "bfloat16":
+        model.bfloat16()
+        inputs = inputs.bfloat16()
+    elif form == "channels_last":
         model.to(memory_format=torch.channels_last)
     elif form == "ddp":
         model = nn.parallel.DistributedDataParallel(model)
@@ -39,7 +47,24 @@ def train(form, device="cpu"):
     return torch.cat([weight.detach().cpu().flatten() for weight in weights])
 
 
+def count_written_values():
+    """Return a list that gets the sizes of what this process writes of the fragments."""
+    sizes = []
+
+    def write_values(fragments, pairs):
+        pairs = list(pairs)
+        sizes.extend(values.numel() for values, _ in pairs)
+        Tensors.write_all(fragments._tensors, pairs, is_loaded=True)
+
+    Fragments._write_values = write_values
+    return sizes
+
+
 if __name__ == "__main__":
     distributed.init_process_group("gloo")
-    torch.save(train(sys.argv[1]), f"{sys.argv[2]}-{distributed.get_rank()}")
+    form, _, is_apart = sys.argv[1].partition(" ")
+    if is_apart and distributed.get_rank():
+        common_memory.BOOT_ID = Path(__file__)
+    written = count_written_values()
+    torch.save((train(form), sum(written)), f"{sys.argv[2]}-{distributed.get_rank()}")
     distributed.destroy_process_group()

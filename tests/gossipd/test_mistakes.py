@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipd.script.turns.handover import has_undone_mixing
+from gossipd.script.turns.mistakes import has_undone_mixing
 
 
 @pytest.mark.parametrize(

@@ -74,24 +74,29 @@ def final_model(folder, training, train, **options):
         learner.close()
 
 
-@pytest.mark.parametrize("form", ["channels_last", "ddp", "fsdp"])
+@pytest.mark.parametrize("form", ["channels_last", "ddp", "fsdp", "ddp apart", "fsdp apart"])
 def test_a_tensor_is_cut_alike_in_any_order_and_in_shards(folder, training, form):
     plain, joint = final_model(folder, training, lambda: streamed_script.train("plain"))
     assert plain.equal(joint)
 
     def train():
         if form == "channels_last":
-            return [streamed_script.train(form)]
+            return [(streamed_script.train(form), 0)]
         command = [sys.executable, "-m", "torch.distributed.run", "--standalone"]
         command += ["--nproc-per-node=2", streamed_script.__file__, form, str(folder / "weights")]
         subprocess.run(command, env={**os.environ, "OMP_NUM_THREADS": "1"}, check=True)
         return [torch.load(folder / f"weights-{rank}") for rank in range(2)]
 
-    models, _ = final_model(folder, training, train)
+    results, _ = final_model(folder, training, train)
+    models, written = zip(*results, strict=True)
+    if form in ("ddp", "fsdp") and sys.platform == "linux":  # each process moves its own share
+        assert 0.4 < written[1] / sum(written) < 0.5
+    else:
+        assert not any(written[1:])
     # After a loan, each shard keeps its own bounds, which moves a few extreme values by a step.
     for model in models:
         assert (model - plain).abs().quantile(0.9) < 5e-4
-        assert (model - plain).abs().max() < (5e-3 if form == "fsdp" else 5e-4)
+        assert (model - plain).abs().max() < (5e-3 if "fsdp" in form else 5e-4)
 
 
 def constant_gradients(seen=None):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.hooks.step_hooks import runs_hooks
-from gossipd.script.model.buckets import DEVICE_PIECE_VALUES
+from gossipd.script.model.buckets import COPY_VALUES, DEVICE_PIECE_VALUES
 from gossipd.script.model.tensors import local_shard
 from gossipd.system.machine import free_memory_bytes, usable_memory_bytes
 
@@ -25,7 +25,7 @@ SEGMENT_BYTES = 8
 # The same in the script's process: for the sum of the gradients, for the correction, and at most
 # during one step for the lookahead and a copy of the weights.
 SCRIPT_BYTES = 12
-# Temporary tensors need so many bytes for each value of the largest bucket, and of one piece of it.
+# Temporary tensors need so many bytes for each value of the largest bucket, and of one lookahead.
 BUCKET_BYTES = 10
 PIECE_BYTES = 12
 # SCAFFOLD may take this fraction of a machine's or a GPU's total memory, and this fraction of the
@@ -60,8 +60,9 @@ def searches_line(optimizer: Any) -> bool:
 
 def script_bytes(sizes: Sequence[int]) -> int:
     """Return the most memory that the correction of tensors of these sizes takes on a device."""
-    piece = min(sum(sizes), DEVICE_PIECE_VALUES)
-    return SCRIPT_BYTES * sum(sizes) + BUCKET_BYTES * max(piece, *sizes) + PIECE_BYTES * piece
+    bucket = max(min(sum(sizes), DEVICE_PIECE_VALUES), *sizes)
+    piece = min(sum(sizes), COPY_VALUES)
+    return SCRIPT_BYTES * sum(sizes) + BUCKET_BYTES * bucket + PIECE_BYTES * piece
 
 
 def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:

@@ -12,30 +12,102 @@ weights. Hence the rules:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from gossipd.script.model.buckets import Bucket, pieces
+from gossipd.script.model.buckets import COPY_VALUES, PIECE_VALUES, Bucket, batches, pieces
+from gossipd.script.model.pieces import Piece
 from gossipd.script.model.tensors import local_shard
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-def may_mask(optimizer: Any) -> bool:
+class Lookaheads:
+    """The lookaheads that wait for their weights' first gradients."""
+
+    def __init__(self) -> None:
+        # By the id of a weight: its pieces, each with the values from `Shares.incoming`.
+        self._due: dict[int, list[tuple[Piece, Tensor]]] = {}
+        self._added: list[_Shift] = []  # in the running step, if they may have to be taken back
+
+    def put(self, piece: Piece, values: Tensor) -> None:
+        self._due.setdefault(id(piece.weight), []).append((piece, values))
+
+    def drop(self, piece: Piece) -> None:
+        """Drop each lookahead that has a value of this piece."""
+        others = [
+            (due, values)
+            for due, values in self._due.pop(id(piece.weight), ())
+            if not due.overlaps(piece)
+        ]
+        if others:
+            self._due[id(piece.weight)] = others
+
+    def drop_weight(self, weight: Tensor) -> None:
+        self._due.pop(id(weight), None)
+
+    def clear(self) -> None:
+        self._due.clear()
+
+    def add(self, optimizer: Any, gradients: Mapping[int, Tensor]) -> None:
+        """Move the weights that have a lookahead and a gradient. `gradients` has this process's
+        shards, by the ids of their weights."""
+        if not self._due:
+            return
+        for group in optimizer.param_groups:
+            due = [
+                (local_shard(piece.values), (piece, values))
+                for weight in group["params"]
+                if id(weight) in gradients
+                for piece, values in self._due.pop(id(weight), ())
+            ]
+            for targets, batch in batches(due, COPY_VALUES, max_on_host=PIECE_VALUES):
+                self._add_batch(Bucket(targets), batch, optimizer, group, gradients)
+
+    def take_back(self) -> None:
+        """After the step: restore each value that the optimizer has left unchanged."""
+        while self._added:
+            self._added.pop().take_back()
+
+    def _add_batch(
+        self,
+        bucket: Bucket,
+        batch: Sequence[tuple[Piece, Tensor]],
+        optimizer: Any,
+        group: Mapping[str, Any],
+        gradients: Mapping[int, Tensor],
+    ) -> None:
+        import torch
+
+        parts = [piece.within(gradients[id(piece.weight)]) for piece, _ in batch]
+        gradient = bucket.gather(parts, parts[0].dtype)
+        # The rate and GradScaler's flag may be on the device, where reading them would wait.
+        rate = group.get("lr")
+        if isinstance(rate, torch.Tensor):
+            gradient = gradient.masked_fill(rate.to(gradient.device, non_blocking=True) == 0, 0.0)
+        elif rate == 0:
+            return
+        if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
+            gradient = gradient.masked_fill(found_inf.to(gradient.device) > 0, 0.0)
+        lookahead = bucket.gather([values for _, values in batch], torch.bfloat16)
+        shift = _Shift(bucket, [piece for piece, _ in batch])
+        shift.add(lookahead, gradient, can_take_back=_may_mask(optimizer))
+        if _may_mask(optimizer):
+            self._added.append(shift)
+
+
+def _may_mask(optimizer: Any) -> bool:
     """Whether an optimizer may keep a value fixed that has a gradient and a learning rate."""
     return not type(optimizer).__module__.startswith("torch.optim.")
 
 
-class Lookahead:
+class _Shift:
     """The lookahead of one bucket, during one step."""
 
-    def __init__(self, bucket: Bucket, weights: Sequence[Tensor | None]) -> None:
-        """`weights` are the tensors that `bucket` gathers into one flat tensor, with None for those
-        that get no lookahead.
-        """
+    def __init__(self, bucket: Bucket, moved: Sequence[Piece]) -> None:
         self._bucket = bucket
-        self._weights = weights
+        self._moved = moved
         # For each piece of the flat tensor: the weights before the lookahead, and their shift.
         self._undo: list[tuple[Tensor, Tensor]] = []
 
@@ -68,6 +140,6 @@ class Lookahead:
             torch.where(changed, values, before, out=values)
         self._bucket.scatter(flat, parts)
 
-    def _parts(self) -> list[Tensor | None]:
-        """Return this process's shard of each weight, without a copy."""
-        return [None if weight is None else local_shard(weight) for weight in self._weights]
+    def _parts(self) -> list[Tensor]:
+        """Return this process's values of each piece, without a copy."""
+        return [local_shard(piece.values) for piece in self._moved]

@@ -396,7 +396,7 @@ class Recovery:
         if self._leaving is None:
             return set()
         part, fragments = self._leaving
-        beginning = {id(piece.tensor) for piece in fragments.pieces(part) if not piece.part.start}
+        beginning = set(map(id, fragments.weights_beginning_in(part)))
         return set(map(id, self._trained.exchanged())) - beginning
 
     def _statistics_norm(self) -> float:

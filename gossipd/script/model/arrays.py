@@ -85,9 +85,9 @@ class Arrays:
             ]
         return math.hypot(*distances)
 
-    def sample(self) -> list[float]:
+    def sample(self) -> Vector:
         largest = max(self._names, key=lambda name: int(np.size(self._arrays[name])))
-        return [float(value) for value in np.ravel(as_numpy(self._arrays[largest]))[:64]]
+        return np.ravel(as_numpy(self._arrays[largest]))[:64].astype(np.float32)
 
     def _parts(
         self, vector: memoryview | None, ranges: Ranges | None = None

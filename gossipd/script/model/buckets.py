@@ -1,8 +1,8 @@
 """Copies many tensors, and computes their norms, at little cost.
 
-On a GPU or another device, each operation starts a kernel, and each copy to or from the CPU waits
-for all earlier kernels. So tensors of one dtype are gathered in one flat tensor, a *bucket*, which
-is copied through pinned memory.
+On a GPU or another device, each operation starts a kernel, and each copy to or from the CPU has a
+fixed cost. So tensors of one dtype are gathered in one flat tensor, a *bucket*, which is copied as
+a whole (`gossipd.script.model.transfers`).
 
 On the CPU, or *host*, passes over memory cost most. There a large tensor is a bucket by itself, and
 is not copied. All operations are done on one piece of it before the next.
@@ -16,12 +16,12 @@ a device, a bucket keeps each tensor's order in memory, such as `channels_last`.
 
 from __future__ import annotations
 
-import contextlib
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from gossipd.script.model.transfers import download, host_memory, upload
 from gossipd.script.subclasses import assign, is_wrapper, plain
 
 if TYPE_CHECKING:
@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 PIECE_VALUES = 1 << 16  # four pieces of float32 fit into a cache of 1 MB
-DEVICE_PIECE_VALUES = 1 << 22  # limits the temporary tensors on a device
+DEVICE_PIECE_VALUES = 1 << 24  # limits the temporary tensors of a step on a device
+COPY_VALUES = 1 << 23  # the same for a copy to or from the CPU
 # The most values in a bucket. At 128 MB, the time to start its kernels is already negligible.
 MAX_VALUES = 1 << 25
 
@@ -64,20 +65,24 @@ class Bucket:
         The parts must be detached, and may be on another device. If they are already adjacent in
         memory, the result is a view and nothing is copied.
         """
-        import torch
-
         if (flat_view := self._as_flat(parts)) is not None and flat_view.dtype == dtype:
             return flat_view
+        return self.copy(parts, dtype)
+
+    def copy(self, parts: Sequence[Tensor | None], dtype: Any) -> Tensor:
+        """Like `gather`, but never a view."""
+        import torch
+
         sources = [plain(part) if is_wrapper(part) else part for part in parts if part is not None]
         # Collect parts from the CPU in CPU memory first, so that one copy takes them to the device.
         if sources and sources[0].is_cpu:
-            flat = self._host_memory(dtype)
+            flat = host_memory(self.size, dtype, self.device)
         else:
             flat = torch.empty(self.size, dtype=dtype, device=self.device)
         if len(sources) < len(parts):
             flat.zero_()
         _copy_all(self._views_for(flat, parts), sources)
-        return flat.to(self.device)
+        return upload(flat, self.device) if flat.is_cpu else flat
 
     def scatter(self, flat: Tensor, parts: Sequence[Tensor | None]) -> None:
         """Copy a flat tensor to the detached parts that are not None. Raises Refused for a wrapper
@@ -88,10 +93,6 @@ class Bucket:
             return
         targets = [part for part in parts if part is not None]
         _copy_all(targets, self._views_for(flat.to(targets[0].dtype), parts))
-
-    def to_host(self, flat: Tensor) -> list[Tensor]:
-        """Return the `views` of a flat tensor on the CPU. Waits for the device once."""
-        return self.views(flat if flat.is_cpu else self._host_memory(flat.dtype).copy_(flat))
 
     def _as_flat(self, parts: Sequence[Tensor | None]) -> Tensor | None:
         """Return one flat view of all parts, if they are plain tensors that lie in one storage as
@@ -115,17 +116,6 @@ class Bucket:
     def _views_for(self, flat: Tensor, parts: Sequence[Tensor | None]) -> list[Tensor]:
         pairs = zip(self.views(flat), parts, strict=True)
         return [view for view, part in pairs if part is not None]
-
-    def _host_memory(self, dtype: Any) -> Tensor:
-        """Allocate CPU memory for this bucket, pinned if the bucket is on a CUDA device. A single
-        tensor above MAX_VALUES gets no pinned memory, because torch would keep that for ever.
-        """
-        import torch
-
-        if self.device.type == "cuda" and self.size <= MAX_VALUES:
-            with contextlib.suppress(RuntimeError):  # the system may limit it
-                return torch.empty(self.size, dtype=dtype, device="cpu", pin_memory=True)
-        return torch.empty(self.size, dtype=dtype, device="cpu")
 
 
 def batches(
@@ -166,8 +156,50 @@ def on_host(
             yield tensors[0], companions[0]
         else:
             bucket = Bucket(tensors)
-            copies = bucket.to_host(bucket.gather(tensors, bucket.dtype))
-            yield from zip(copies, companions, strict=True)
+            wait = download(bucket.gather(tensors, bucket.dtype))
+            yield from zip(bucket.views(wait()), companions, strict=True)
+
+
+class Downloads:
+    """Tensors on their way to the CPU, while later steps change them on the device."""
+
+    def __init__(self) -> None:
+        self._deliveries: list[Callable[[], None]] = []
+
+    @property
+    def is_pending(self) -> bool:
+        return bool(self._deliveries)
+
+    def start(
+        self, pairs: Iterable[tuple[Tensor, T]], use: Callable[[Iterable[tuple[Tensor, T]]], None]
+    ) -> None:
+        """Let `use` read each tensor's present values on the CPU, with its companion: at once if
+        the tensor is there, and otherwise in `finish`."""
+        for tensors, companions in batches(pairs, COPY_VALUES):
+            if tensors[0].is_cpu:
+                use(zip(tensors, companions, strict=True))
+            else:
+                self._start_batch(tensors, companions, use)
+
+    def finish(self) -> None:
+        """Wait for the copies, and use them. Another thread may call this."""
+        if not self._deliveries:  # a script with arrays may lack torch
+            return
+        import torch
+
+        with torch.inference_mode():  # the companions may have been made in that mode
+            while self._deliveries:
+                self._deliveries.pop(0)()
+
+    def _start_batch(
+        self,
+        tensors: list[Tensor],
+        companions: list[T],
+        use: Callable[[Iterable[tuple[Tensor, T]]], None],
+    ) -> None:
+        bucket = Bucket(tensors)
+        wait = download(bucket.copy(tensors, bucket.dtype))
+        self._deliveries.append(lambda: use(zip(bucket.views(wait()), companions, strict=True)))
 
 
 def pieces(flat: Tensor) -> Sequence[Tensor]:

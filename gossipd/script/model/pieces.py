@@ -2,18 +2,19 @@
 
 The range may begin and end within a tensor. Such a *cut* tensor is usually contiguous, and its
 piece is then a view. A sharded or quantized tensor, or one in another order, has no such view. It
-is worked on whole, with a mask.
+is worked on whole, with a mask. A piece may instead belong to this process's shard alone.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
-from gossipd.script.model.tensors import local_shard, own_shards
-from gossipd.script.processes.ranks import Ranks, sharded_like
-from gossipd.script.subclasses import assign, is_wrapper, plain
+from gossipd.script.model.buckets import COPY_VALUES, Bucket, batches
+from gossipd.script.model.tensors import local_shard
+from gossipd.script.processes.ranks import sharded_like
+from gossipd.script.subclasses import is_wrapper, plain
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -25,9 +26,14 @@ Range = tuple[int, int]  # of the vector: start, and stop, which is excluded
 class Piece:
     """The values `part` of a flattened tensor, which begin at `offset` in the range."""
 
-    tensor: Tensor
+    weight: Tensor
     part: slice
     offset: int
+    is_own: bool = False  # true if `part` counts within this process's shard of the weight
+
+    @property
+    def tensor(self) -> Tensor:
+        return local_shard(self.weight) if self.is_own else self.weight
 
     @property
     def size(self) -> int:
@@ -39,22 +45,55 @@ class Piece:
 
     @property
     def needs_mask(self) -> bool:
-        return self.is_cut and (is_wrapper(self.tensor) or not self.tensor.is_contiguous())
+        return self.is_cut and not self._has_flat_view
+
+    @property
+    def _has_flat_view(self) -> bool:
+        return not is_wrapper(self.tensor) and self.tensor.is_contiguous()
 
     @property
     def values(self) -> Tensor:
         """The tensor, or a view of the piece."""
         return self.within(self.tensor.detach()) if self.is_cut else self.tensor
 
+    def overlaps(self, other: Piece) -> bool:
+        """Whether two pieces of one weight may have a value in common."""
+        if self.is_own != other.is_own:
+            return True
+        return bool(self.part.start < other.part.stop and other.part.start < self.part.stop)
+
+    def narrowed(self, start: int, stop: int) -> Piece:
+        """Return what lies from `start` to `stop` in the flattened tensor. It may be empty."""
+        start = max(start, self.part.start)
+        stop = max(start, min(stop, self.part.stop))
+        return replace(self, part=slice(start, stop), offset=self.offset + start - self.part.start)
+
+    def of_shard(self, first_value: int) -> Piece:
+        """Return what lies in this process's shard, which has the values from `first_value` on."""
+        held = self.narrowed(first_value, first_value + local_shard(self.weight).numel())
+        part = slice(held.part.start - first_value, held.part.stop - first_value)
+        return replace(held, part=part, is_own=True)
+
+    def divided(self, max_values: int) -> list[Piece]:
+        """Cut a piece on a device into views of at most `max_values`, if it has such views. An
+        empty piece gives none."""
+        if self.size <= max_values or self.tensor.is_cpu or not self._has_flat_view:
+            return [self] if self.size else []
+        starts = range(self.part.start, self.part.stop, max_values)
+        return [self.narrowed(start, start + max_values) for start in starts]
+
     def within(self, like: Tensor) -> Tensor:
-        """Return the piece of the tensor, or of another one with its layout. If the piece
-        `needs_mask`, that is all of it."""
-        return like.view(-1)[self.part] if self.is_cut and not self.needs_mask else like
+        """Return the piece of the tensor, or of another one with its shape. If the piece
+        `needs_mask`, that is all of it. With the tensor's layout, the result is a view."""
+        return like.reshape(-1)[self.part] if self.is_cut and not self.needs_mask else like
 
     def place_in(self, flat: Tensor) -> Tensor:
         """Return a view of the piece in the range's flat values: shaped, unless it is cut."""
-        place = flat[self.offset : self.offset + self.size]
-        return place if self.is_cut else place.view(self.tensor.shape)
+        return self.shaped(flat[self.offset : self.offset + self.size])
+
+    def shaped(self, values: Tensor) -> Tensor:
+        """Bring the piece's flat values into the shape of `place_in`."""
+        return values if self.is_cut else values.view(self.tensor.shape)
 
     def read(self, whole: Tensor) -> Tensor:
         """Return the piece of the gathered tensor, in the shape of `place_in`."""
@@ -78,14 +117,6 @@ class Piece:
         mask = local_shard(sharded_like(self.tensor, mask)).to(local.device)
         return torch.where(mask, values.to(local.device), plain(local))
 
-    def put(self, local: Tensor, values: Tensor | None) -> None:
-        """Overwrite the piece in `local`, which has the layout of this process's shard of the
-        tensor. `values` is from `own_values`; None stands for zeros."""
-        target = self.within(local)
-        if values is None:
-            values = target.new_zeros(())
-        assign(target, self.merged(target, values))
-
 
 def pieces_in(tensors: Sequence[Tensor], part: Range) -> list[Piece]:
     """`tensors` are those of the vector, from its start."""
@@ -101,16 +132,20 @@ def pieces_in(tensors: Sequence[Tensor], part: Range) -> list[Piece]:
     return pieces
 
 
-def own_values(
-    pieces: Sequence[Piece], source: memoryview | None, dtype: Any, ranks: Ranks
-) -> Iterator[tuple[Piece, Tensor]]:
-    """Yield each piece with this process's share of its values in `source`, which begins with the
-    range. All processes call this, and only the first has the `source`."""
-    import torch
+def overwrite(changes: Iterable[tuple[Piece, Tensor, Tensor | None]]) -> None:
+    """Overwrite each piece within a plain tensor that has the shape of this process's shard. The
+    new values are from `Shares.incoming`, and None stands for zeros."""
 
-    flat = None if source is None else torch.frombuffer(source, dtype=dtype)
-    targets = [piece.values for piece in pieces]
-    by_target = dict(zip(map(id, targets), pieces, strict=True))
-    places = (None if flat is None else piece.padded(piece.place_in(flat)) for piece in pieces)
-    for target, values in own_shards(zip(targets, places, strict=True), ranks, dtype):
-        yield by_target[id(target)], values
+    def targets_and_values() -> Iterator[tuple[Tensor, Tensor | None]]:
+        for piece, local, values in changes:
+            target = piece.within(local)
+            if piece.needs_mask:
+                values = piece.merged(target, target.new_zeros(()) if values is None else values)
+            yield target, values
+
+    for targets, parts in batches(targets_and_values(), COPY_VALUES):
+        if targets[0].is_cpu and parts[0] is None:  # on the CPU, each batch has one tensor
+            targets[0].zero_()
+        else:
+            bucket = Bucket(targets)
+            bucket.scatter(bucket.gather(parts, bucket.dtype), targets)

@@ -24,7 +24,16 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from gossipd.script.model.buckets import MAX_VALUES, Bucket, batches, norms, on_host, pieces
+from gossipd.script.model.buckets import (
+    COPY_VALUES,
+    MAX_VALUES,
+    Bucket,
+    batches,
+    norms,
+    on_host,
+    pieces,
+    read_scalars,
+)
 from gossipd.script.model.names import unwrapped_name
 from gossipd.script.model.selection import (
     UNDECLARED,
@@ -50,6 +59,13 @@ Ranges = Sequence[tuple[int, int]]
 Say = Callable[[str], None]
 # The last bits of a float32 that may depend on the order in which a peer has averaged.
 NOISY_BITS = 6
+
+
+class Sample(Protocol):
+    """A small array, which may be on a device."""
+
+    def tolist(self) -> list[float]:
+        """Wait for the values."""
 
 
 class Weights(Protocol):
@@ -87,8 +103,8 @@ class Weights(Protocol):
     def distance(self, source: memoryview | None) -> float:
         """Compute the Euclidean distance of the parameters from those in `source`; 0 for None."""
 
-    def sample(self) -> list[float]:
-        """A few values, to see whether the weights have changed."""
+    def sample(self) -> Sample:
+        """Copy a few values, to see whether the weights have changed. This does not wait."""
 
 
 class Tensors:
@@ -144,7 +160,7 @@ class Tensors:
             )
         self.parameters = [(name, tuple(tensor.shape)) for name, tensor in self._parameters.items()]
         self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
-        self._bucket_values = min(MAX_VALUES, dimension(self.parameters)) // 4
+        self._bucket_values = min(COPY_VALUES, dimension(self.parameters) // 4)
 
     def write(
         self,
@@ -156,12 +172,13 @@ class Tensors:
     ) -> bool:
         if buffers:
             self._look_for_more_buffers()
-        return self.write_all(self._wholes_on_host(out, buffers, ranges), is_loaded=is_loaded)
+        pairs = on_host(self._wholes(out, buffers, ranges), self._bucket_values)
+        return self.write_all(pairs, is_loaded=is_loaded)
 
     def write_all(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor]], *, is_loaded: bool
     ) -> bool:
-        """Like `write`, for the pairs from `on_host`."""
+        """Like `write`, for tensors on the CPU, each with its part of the vector."""
         is_changed = False
         for values, part in pairs:
             if is_loaded and _is_coarse(values):
@@ -235,15 +252,28 @@ class Tensors:
         )
 
     def distance(self, source: memoryview | None) -> float:
-        return math.hypot(
-            *(distance(values, part) for values, part in self._wholes_on_host(source, False))
-        )
+        return self.distance_of(self._wholes(source, False))
 
-    def sample(self) -> list[float]:
-        """Return the first 64 values of this process's shard of the largest parameter."""
+    def distance_of(self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor]]) -> float:
+        """Compute the distance of plain tensors from their parts of a vector, on their devices."""
+        import torch
+
+        distances: list[Any] = []
+        for tensors, parts in batches(pairs, self._bucket_values):
+            if tensors[0].is_cpu:  # on the CPU, each batch has one tensor
+                distances.append(_distance_on_host(tensors[0], parts[0]))
+                continue
+            bucket = Bucket(tensors)
+            difference = bucket.copy(parts, torch.float32)
+            torch._foreach_sub_(bucket.views(difference), tensors)
+            distances.append(torch.linalg.vector_norm(difference))
+            del difference  # before the next bucket takes its memory
+        return math.hypot(*read_scalars(distances))
+
+    def sample(self) -> Sample:
+        """Copy the first 64 values of this process's shard of the largest parameter."""
         local = local_shard(max(self.current_parameters(), key=lambda tensor: tensor.numel()))
-        values: list[float] = plain(local).flatten()[:64].float().tolist()
-        return values
+        return plain(local).flatten()[:64].clone()
 
     def tensors(self) -> list[torch.Tensor]:
         """The parameters and buffers that the model still has."""
@@ -252,17 +282,15 @@ class Tensors:
             current for name in known if (current := self._current(name, known[name])) is not None
         ]
 
-    def _wholes_on_host(
+    def _wholes(
         self, vector: memoryview | None, buffers: bool, ranges: Ranges | None = None
     ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-        parts = self.parts(vector, buffers, ranges)
-        return self.on_host((self._ranks.whole(tensor), part) for tensor, part in parts)
-
-    def on_host(self, gathered: Iterable[Part]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-        """Yield each gathered tensor on the CPU, and its part of the vector. A process without the
-        vector yields nothing, but helps to gather."""
-        needed = ((whole, part) for whole, part in gathered if part is not None)
-        return on_host(needed, self._bucket_values)
+        """Yield each gathered tensor, and its part of the vector. A process without the vector
+        yields nothing, but helps to gather."""
+        for tensor, part in self.parts(vector, buffers, ranges):
+            whole = self._ranks.whole(tensor)
+            if part is not None:
+                yield whole, part
 
     def _own(self, pairs: Iterable[Part]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Yield this process's shard of each tensor, and of its part."""
@@ -398,7 +426,7 @@ class Tensors:
                 yield tensor, None if flat is None else flat[start:stop].view(tensor.shape)
 
 
-def distance(tensor: torch.Tensor, other: torch.Tensor) -> float:
+def _distance_on_host(tensor: torch.Tensor, other: torch.Tensor) -> float:
     """Compute the Euclidean distance of two CPU tensors, without a large copy. `other` is
     float32."""
     differences = (values - others for values, others in _piece_pairs(tensor, other))

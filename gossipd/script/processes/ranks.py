@@ -8,9 +8,9 @@ Rules kept here:
   objects of a process share it, and it ends with the script's default process group, or at exit;
 - messages are pickled here, because PyTorch's collectives for objects need numpy, which a script
   may lack. They pass only between the script's own processes;
-- to load weights, every process receives each whole tensor, and cuts out its own shard
+- to load a whole model, every process receives each whole tensor, and cuts out its own shard
   (`sharded_like`). The first process could not scatter the shards: with tensor parallelism, it may
-  be outside the tensor's device mesh;
+  be outside the tensor's device mesh. For fragments, see `gossipd.script.model.shares`;
 - tensors of DDP are equal in all processes, and tensors of FSDP2 (DTensor) are sharded. FSDP1 gives
   flat shards without the names of their tensors, so it is refused.
 """
@@ -67,14 +67,19 @@ class Ranks:
 
     is_first = True
     count = 1
+    number = 0  # of this process, from 0
 
     def share(self, message: Any) -> Any:
         """Return the first process's message."""
         return message
 
+    def collected(self, answer: T) -> list[T]:
+        """Return the answers of all processes, in their order."""
+        return [answer]
+
     def all(self, is_true: bool) -> bool:
         """Whether something is true in all processes."""
-        return is_true
+        return False not in self.collected(is_true)
 
     def largest(self, values: list[float]) -> list[float]:
         """Return the largest of each value over all processes. NaN counts as infinite."""
@@ -121,6 +126,10 @@ class Ranks:
     def broadcast(self, values: torch.Tensor) -> None:
         """Replace `values` by those of the first process."""
 
+    def concatenated(self, values: torch.Tensor) -> torch.Tensor:
+        """Return the flat `values` of all processes, which have the same length, in their order."""
+        return values
+
 
 class DistributedRanks(Ranks):
     """One of several processes."""
@@ -135,6 +144,7 @@ class DistributedRanks(Ranks):
         self._group_reference = _groups[world]
         self.is_first = is_first_process()
         self.count = distributed.get_world_size()
+        self.number = distributed.get_rank()
 
     @property
     def _group(self) -> Any:
@@ -153,11 +163,8 @@ class DistributedRanks(Ranks):
         self.broadcast(values)
         return message if self.is_first else pickle.loads(buffer)
 
-    def all(self, is_true: bool) -> bool:
-        return False not in self._all_gather(is_true)
-
     def largest(self, values: list[float]) -> list[float]:
-        answers = self._all_gather(super().largest(values))
+        answers = self.collected(super().largest(values))
         return [max(column) for column in zip(*answers, strict=True)]
 
     def check(self, tensors: Iterable[torch.Tensor]) -> None:
@@ -184,7 +191,7 @@ class DistributedRanks(Ranks):
             if (mesh := _mesh_of(tensor)) is not None and mesh.get_coordinate() is None:
                 differing.append(name)
         # Each process contributes its first difference, so that all raise the same error.
-        for names in self._all_gather(differing[:1]):
+        for names in self.collected(differing[:1]):
             if names:
                 raise Refused(SPLIT_MODEL.format(names[0]))
 
@@ -194,7 +201,12 @@ class DistributedRanks(Ranks):
     def broadcast(self, values: torch.Tensor) -> None:
         self._distributed.broadcast(values, src=0, group=self._group_for(values))
 
-    def _all_gather(self, answer: T) -> list[T]:
+    def concatenated(self, values: torch.Tensor) -> torch.Tensor:
+        parts = values.new_empty(self.count, len(values))
+        self._distributed.all_gather(list(parts), values, group=self._group_for(values))
+        return parts.view(-1)
+
+    def collected(self, answer: T) -> list[T]:
         data = pickle.dumps(answer)
         size = _size_of(data)
         self._distributed.all_reduce(size, self._distributed.ReduceOp.MAX, group=self._group)

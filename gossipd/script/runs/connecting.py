@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 from collections.abc import Callable
 from dataclasses import replace
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING
 from gossipd.broker import LEARNER, connection_for, is_confined
 from gossipd.client import UNREACHABLE, ControlError, Target, call
 from gossipd.script.model.tensors import Weights, dimension
+from gossipd.script.processes.common_memory import map_in_all
 from gossipd.script.processes.preemption import refuse_if_preempted
 from gossipd.script.processes.ranks import Ranks, in_first_process
 from gossipd.script.protocol import (
@@ -42,8 +44,8 @@ BETWEEN_TURNS = "the daemon prepares, exchanges or mixes this round's models"
 
 
 def connect_in_first_process(ranks: Ranks, connect: Callable[[], Attachment]) -> Attachment:
-    """Call `connect` in the first process of torch.distributed. The other processes get only the
-    welcome message, or the same error.
+    """Call `connect` in the first process of torch.distributed. The other processes get the
+    welcome message and perhaps the segments, or the same error.
     """
     attachment: Attachment | None = None
 
@@ -53,7 +55,13 @@ def connect_in_first_process(ranks: Ranks, connect: Callable[[], Attachment]) ->
         return attachment.welcome
 
     welcome = in_first_process(ranks, welcome_of_new_connection)
-    return attachment or Attachment(welcome)
+    attachment = attachment or Attachment(welcome)
+    if ranks.count == 1:
+        return attachment
+    common_segments = map_in_all(ranks, attachment.segments, attachment.descriptors)
+    for descriptor in attachment.descriptors.values():
+        os.close(descriptor)
+    return replace(attachment, descriptors={}, common_segments=common_segments)
 
 
 def connect_to_learner(
@@ -84,7 +92,7 @@ def try_to_connect(target: Target, weights: Weights, hello: Hello) -> Attachment
         try:
             channel.send("hello", **hello.to_message())
             if (reply := channel.receive()) is not None:
-                return _attachment_from(reply, channel, weights)
+                return _attachment_from(reply, channel, weights, processes=hello.processes)
         except ChannelClosed:  # the daemon ends, or the learner has another run
             channel.close()
     return None
@@ -106,7 +114,9 @@ def _script_socket(target: Target) -> Path:
     return target.socket_path.with_suffix(".script")
 
 
-def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> Attachment:
+def _attachment_from(
+    reply: Message, channel: JsonChannel, weights: Weights, *, processes: int
+) -> Attachment:
     """Read the learner's reply to a hello, and map the shared memory. Raises Refused."""
     if reply["kind"] == "refuse":
         channel.close()
@@ -124,8 +134,10 @@ def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> 
     shapes = [*weights.parameters, *(weights.buffers if welcome.exchanges_buffers else ())]
     size_bytes = BYTES_PER_VALUE * dimension(shapes)
     descriptors = {name: channel.segments.pop(0) for name in welcome.segment_names}
-    segments = Segments.map(descriptors, size_bytes)
-    return Attachment(welcome, channel, segments)
+    copies = {}
+    if processes > 1:
+        copies = {name: os.dup(descriptor) for name, descriptor in descriptors.items()}
+    return Attachment(welcome, channel, Segments.map(descriptors, size_bytes), descriptors=copies)
 
 
 def _why_waiting(target: Target) -> str:

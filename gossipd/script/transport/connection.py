@@ -2,6 +2,7 @@
 
 Rules kept here:
 - sending never fails: a closed connection is noticed by `receive`;
+- messages leave in the order of the calls, also if one of them has to wait for a download;
 - a script that its daemon has started ends with that daemon.
 """
 
@@ -10,8 +11,9 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass, field
 from typing import Any
 
 from gossipd.script.processes import preemption
@@ -36,12 +38,17 @@ SUPERVISED = "GOSSIPD_SUPERVISED"
 class Attachment:
     """`channel` and `segments` are None in all processes but the first. `why_waiting` asks the
     daemon why the learner sends nothing.
+
+    If the script has several processes, the first one keeps the segments' `descriptors` open until
+    the others have tried to map them. `common_segments` is None unless all have succeeded.
     """
 
     welcome: Welcome
     channel: JsonChannel | None = None
     segments: Segments | None = None
     why_waiting: Callable[[], str] = lambda: SEE_STATUS
+    descriptors: Mapping[str, int] = field(default_factory=dict)
+    common_segments: Segments | None = None
 
 
 class Connection:
@@ -56,6 +63,7 @@ class Connection:
         self._ranks = ranks
         self._last_sent_at = time.monotonic()
         self._has_reported_absence = False
+        self._sending: Future[None] | None = None  # see `send_after`
 
     def attach_again(self, *, waits: bool) -> Attachment | None:
         """Connect again, and return the new attachment. Raises Refused.
@@ -91,6 +99,7 @@ class Connection:
             )
 
     def drop(self) -> None:
+        self._finish_sending()
         if self._channel is not None:
             self._channel.close()
         self.attachment = None
@@ -101,6 +110,9 @@ class Connection:
         With `wait` or `together`, all processes must call this, and all get the message. They get
         `finish` if the script is *preempted*: a scheduler such as Slurm is stopping it.
         """
+        if self._is_sending and not wait:
+            return None
+        self._finish_sending()
         message = None
         if (channel := self._channel) is not None:
             try:
@@ -136,15 +148,42 @@ class Connection:
         """
         if fields.get("ends") and preemption.is_preempted():
             return
+        self._finish_sending()
+        self._send(kind, fields)
+
+    def send_after(self, work: Callable[[], None], kind: str, **fields: Any) -> None:
+        """Do `work` in a thread, and then send a message. A later call raises its error. This is
+        only for a script of one process."""
+
+        def work_and_send() -> None:
+            work()
+            self._send(kind, fields)
+
+        self._finish_sending()
+        executor = ThreadPoolExecutor(1, thread_name_prefix="gossipd")
+        self._sending = executor.submit(work_and_send)
+        executor.shutdown(wait=False)
+
+    def _send(self, kind: str, fields: Message) -> None:
         self._last_sent_at = time.monotonic()
         if self._channel is not None:
             with contextlib.suppress(ChannelClosed):
                 self._channel.send(kind, **fields)
 
+    @property
+    def _is_sending(self) -> bool:
+        return self._sending is not None and not self._sending.done()
+
+    def _finish_sending(self) -> None:
+        sending = self._sending
+        self._sending = None
+        if sending is not None:
+            sending.result()
+
     def send_progress(self, steps: int) -> None:
         """Tell the learner how many steps of the turn are done, at most once in
         REPORT_INTERVAL_S."""
-        if time.monotonic() - self._last_sent_at > REPORT_INTERVAL_S:
+        if not self._is_sending and time.monotonic() - self._last_sent_at > REPORT_INTERVAL_S:
             self.send("step", steps=steps)
 
     @property

@@ -1,7 +1,8 @@
 """Drives the machine of `turn_state` with the learner's messages and the script's steps.
 
-Start reading at `Turns.after_step`. There is no thread: all happens within the script's calls.
-`_handle` gives an event to the machine, and `_perform` carries out its effects.
+Start reading at `Turns.after_step`. All happens within the script's calls, except that a thread
+awaits a fragment from a device. `_handle` gives an event to the machine, and `_perform` carries out
+its effects.
 
 Rules kept here:
 - between exchanges, a step only updates counters and polls for messages;
@@ -25,6 +26,7 @@ from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.metrics.best_model import BestModel, Candidates
 from gossipd.script.metrics.evaluations import Evaluations
+from gossipd.script.model.buckets import Downloads
 from gossipd.script.processes.preemption import is_preempted
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Message, Refused, RunRefused
@@ -395,7 +397,7 @@ class Turns:
             case Snapshot():
                 self._write_snapshot(effect)
             case Proceed():
-                self._handover.forget_mixing()
+                self._handover.mistakes.forget_mixing()
                 self._connection.send("loaded")
             case Apply(changed, is_streamed=True) if changed is not None:
                 self._is_streamed = True
@@ -451,7 +453,10 @@ class Turns:
         handover = self._handover
         self.local.before_snapshot(snapshot)
         ends = self._state.phase is Phase.ENDED
-        has_gradient = handover.snapshot(self._attachment, self.steps.per_turn, ends=ends)
+        downloads = Downloads()
+        has_gradient = handover.snapshot(
+            self._attachment, self.steps.per_turn, downloads, ends=ends
+        )
         self._is_streamed = self._state.is_leg
         # The learner changes the joint model again once it has the fragment, so lend that now.
         if self._is_loan_due():
@@ -460,7 +465,15 @@ class Turns:
             self._is_streamed = False
             self._loaded_models += 1
         waits = self._state.phase is Phase.OFFERING
-        self._connection.send("written", gradient=has_gradient, waits=waits)
+        steps_on = self._state.phase is Phase.EXCHANGING and self._state.overlap > 0
+        # Several processes have to tell each other that they are done, which only this thread may.
+        if downloads.is_pending and steps_on and self._ranks.count == 1:
+            self._connection.send_after(
+                downloads.finish, "written", gradient=has_gradient, waits=waits
+            )
+        else:
+            handover.finish_snapshot(downloads)
+            self._connection.send("written", gradient=has_gradient, waits=waits)
 
     def _is_loan_due(self) -> bool:
         """After a turn's first leg, the joint model is that of the last completed round. A loan

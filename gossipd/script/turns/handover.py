@@ -9,9 +9,6 @@ turn. `apply` loads the mixed model in one of three ways:
 - if the model is streamed, a result overwrites one fragment (`gossipd.script.transport.fragments`).
 
 All processes call these methods. Those without the segments pass None in their place.
-
-This also warns of a script's mistakes: steps that change no weight, weights that change without a
-step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
 """
 
 from __future__ import annotations
@@ -25,7 +22,8 @@ from typing import TYPE_CHECKING, Any
 from gossipd.script.correction.gradients import GradientCorrection, WholeTurnCorrection
 from gossipd.script.guard.outliers import ScriptGuard
 from gossipd.script.guard.recovery import Recovery
-from gossipd.script.hooks.optimizers import Optimizers, weights_in
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.model.buckets import Downloads
 from gossipd.script.model.fingerprint import Fingerprint
 from gossipd.script.model.pieces import Range
 from gossipd.script.model.tensors import Ranges, Tensors, Weights, dimension
@@ -39,24 +37,16 @@ from gossipd.script.optimization.slow_weights import (
 )
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Message
-from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.fragments import Fragments
 from gossipd.script.transport.requests import Leg, Turn
 from gossipd.script.turns.joint_model import ScoreCheck, fingerprint_of
 from gossipd.script.turns.loan import Loans
+from gossipd.script.turns.mistakes import Mistakes
 from gossipd.system.scratch import Scratch
 
 if TYPE_CHECKING:
     import torch
-
-# While no optimizer step is counted, the weights are checked once in this many calls of
-# `peer.step`. Each check waits for the device.
-IDLE_CALLS = 20
-# `has_undone_mixing` ignores a mixing that has moved the weights by less than this fraction of the
-# largest weight, about a thousand roundings of float32. In a model that has converged, an ordinary
-# step can undo such a small mixing by chance.
-MIN_MIXED_FRACTION = 1e-4
 
 
 class Handover:
@@ -77,16 +67,7 @@ class Handover:
         self.guard = ScriptGuard(trained, self._recovery, ranks)
         self._trained = trained
         self._optimizers = optimizers
-        # By name: the id of each parameter that an optimizer had at the last `_check_replaced`.
-        self._optimized_ids: dict[str, int] = {}
-        # A few values of the weights at the last check of `check_idling`.
-        self._idle_sample: list[float] | None = None
-        self._has_warned_of_idling = False
-        # A few values of the weights before and after the last mixing, until the next step has
-        # been checked with them (`_check_optimizer`).
-        self._mixing_samples: tuple[list[float], list[float]] | None = None
-        self._has_warned_of_overwriting = False
-        self._has_ever_moved = False  # whether the script's steps have changed the weights yet
+        self.mistakes = Mistakes(trained, optimizers)
         # Warns of tensors that change but are not exchanged. It exists only in the first process,
         # and only until `leave`.
         self._unshared_watcher: UnsharedWatcher | None = None
@@ -105,7 +86,6 @@ class Handover:
         self.reload_final: Callable[[], None] | None = None
         """After `finish`: loads the run's final model again, from the shared memory."""
         self._score_check = ScoreCheck(trained)
-        self._check_replaced()  # this first call only fills `_optimized_ids`
 
     @property
     def _weights(self) -> Weights:
@@ -123,7 +103,7 @@ class Handover:
         self._has_overlap = False
         self.leg = None
         if isinstance(self._weights, Tensors):
-            self._fragments = Fragments(self._weights, attachment.segments, self._ranks)
+            self._fragments = Fragments(self._weights, attachment, self._ranks)
         if attachment.welcome.has_guard:
             self._recovery.on_attached(attachment)
         if attachment.welcome.has_secure_aggregation:
@@ -172,7 +152,7 @@ class Handover:
             self._correction.after_step()
         self._trained.after_step()
         self._recovery.after_step()
-        self._check_optimizer()
+        self.mistakes.after_step()
 
     def measure(self, attachment: Attachment) -> Message | None:
         """Return the norms by which the learner's guard judges a turn, such as how far the weights
@@ -198,7 +178,7 @@ class Handover:
         """
         has_grown = self._trained.has_grown()
         if has_grown:
-            self._mixing_samples = None  # the next sample may come from another tensor
+            self.mistakes.forget_mixing()  # the next sample may come from another tensor
         return has_grown
 
     def are_finite(self, attachment: Attachment) -> bool:
@@ -213,52 +193,59 @@ class Handover:
         model = attachment.segments.model if attachment.segments else None
         self._weights.write(model, buffers=attachment.welcome.exchanges_buffers)
 
-    def snapshot(self, attachment: Attachment, steps: int, *, ends: bool) -> bool:
+    def snapshot(
+        self, attachment: Attachment, steps: int, downloads: Downloads, *, ends: bool
+    ) -> bool:
         """Write the weights to shared memory after a turn of `steps` steps. Also write the turn's
-        mean gradient if the learner wants it, and return whether a gradient was written. `ends` is
-        true if the script trains no further.
+        mean gradient if the learner wants it, and return whether there is one. `ends` is true if
+        the script trains no further. A fragment is complete only after the `downloads`.
         """
-        self._write_weights(attachment, steps, ends=ends)
-        if not attachment.welcome.corrects_gradients or self._correction is None:
-            return False
-        if self.leg is not None:
-            assert isinstance(self._correction, GradientCorrection)
-            areas = self._streamed.areas
-            return self._correction.write_part(self.leg.weights, areas.gradient if areas else None)
-        segments = attachment.segments
-        return self._correction.write_mean(segments.gradient if segments else None)
-
-    def _write_weights(self, attachment: Attachment, steps: int, *, ends: bool) -> None:
-        segments = attachment.segments
+        self._keep_turn(attachment)
+        correction = self._correction if attachment.welcome.corrects_gradients else None
+        if self.leg is None:
+            self._write_whole(attachment, steps)
+            gradient = attachment.segments.gradient if attachment.segments else None
+            return correction is not None and correction.write_mean(gradient)
+        fragments = self._streamed
         buffers = attachment.welcome.exchanges_buffers
+        fragments.write(self.leg, downloads, ends=ends, buffers=buffers)
+        if correction is None:
+            return False
+        assert isinstance(correction, GradientCorrection)
+        gradient = fragments.areas.gradient if fragments.areas else None
+        return correction.write_part(self.leg.weights, gradient, fragments.shares, downloads)
+
+    def finish_snapshot(self, downloads: Downloads) -> None:
+        """Wait until all processes have written their shares."""
+        downloads.finish()
+        if self.leg is not None:
+            self._streamed.shares.wait_for_all()
+
+    def _keep_turn(self, attachment: Attachment) -> None:
+        """The learner has accepted the turn, so the guard may later return to this state."""
         leg = self.leg
-        if leg is None:
-            model = segments.model if segments else None
-            has_moved = self._weights.write(model, buffers=buffers, is_loaded=True)
-        else:
-            has_moved = self._streamed.write(leg, ends=ends, buffers=buffers)
-        self._has_ever_moved = self._has_ever_moved or has_moved
-        # The learner has accepted the turn, so the guard may later return to this state.
         if attachment.welcome.has_guard:
             self._recovery.keep(attachment)
             if leg is not None:
                 self.guard.watch_statistics()
+        self.mistakes.check_optimizer()
         if leg is not None and leg.weights[0]:  # the rest is done once in a turn
             return
-        self._check_replaced()
-        if segments is None:  # and only in the first process
-            return
+        self.mistakes.check_replaced()
         if self._unshared_watcher is not None:
             self._unshared_watcher.after_turn()
-        if leg is not None:
+
+    def _write_whole(self, attachment: Attachment, steps: int) -> None:
+        segments = attachment.segments
+        buffers = attachment.welcome.exchanges_buffers
+        model = segments.model if segments else None
+        has_moved = self._weights.write(model, buffers=buffers, is_loaded=True)
+        if segments is None:  # the rest is done in the first process
             return
         if (sent := self._sent(attachment)) is not None:
             sent[:] = segments.model
-        if not self._has_ever_moved:
-            say(
-                f"{steps} steps have changed no weight. Call peer.step() after"
-                " loss.backward() and optimizer.step(), and attach the model that they train"
-            )
+        has_streamed_change = self._fragments is not None and self._fragments.has_moved
+        self.mistakes.check_moving(steps, has_moved=has_moved or has_streamed_change)
 
     def _expect_overlap(self, attachment: Attachment) -> None:
         """Keep the segment `sent` up to date from now on."""
@@ -293,11 +280,14 @@ class Handover:
         assert isinstance(correction, GradientCorrection)
         if not correction.is_summing:
             correction.begin_turn(None, in_place=in_place)
-        areas = self._streamed.areas
+        fragments = self._streamed
+        shared = None if fragments.segments is None else fragments.segments.correction
         for part in arrived:
-            correction.take_result(part, shared)
+            correction.take_result(part, shared, fragments.shares)
         if turn.leg.corrected[0] < turn.leg.corrected[1]:
-            correction.correct_part(turn.leg.corrected, areas.correction if areas else None)
+            source = fragments.areas.correction if fragments.areas else None
+            correction.correct_part(turn.leg.corrected, source, fragments.shares)
+        fragments.shares.wait_for_all()
 
     def end_correction(self) -> None:
         """Drop the sum of the turn's gradients, and correct no gradient until the next turn."""
@@ -316,10 +306,9 @@ class Handover:
         sent = self._sent(attachment)
         self.loans.drop()
         self._arrived = [(0, dimension(self._weights.parameters))]
-        before = self._weights.sample()
         # Some optimizers keep their own copies of the weights, such as Lookahead's slow weights.
         # These move by as much as the weights. If the whole model is replaced, they become equal.
-        with moving_along(self._optimizers):
+        with self.mistakes.mixing(), moving_along(self._optimizers):
             if keeps_steps and changed is not None:
                 self._weights.add(mixed, sent, buffers=buffers, ranges=changed)
             else:
@@ -328,17 +317,12 @@ class Handover:
             make_equal(self._optimizers)
         if mixed is not None and sent is not None:
             sent[:] = mixed  # later changes are relative to this model
-        self._mixing_samples = (before, self._weights.sample())
-        self._idle_sample = None
         self.loaded = self._fingerprint()
 
     def apply_fragments(self, changed: Ranges) -> None:
         """Overwrite these ranges of the script's weights by the joint model's."""
-        before = self._weights.sample()
-        with moving_along(self._optimizers):
+        with self.mistakes.mixing(), moving_along(self._optimizers):
             self._arrived += self._streamed.load(changed)
-        self._mixing_samples = (before, self._weights.sample())
-        self._idle_sample = None
 
     def lend_joint_model(self, attachment: Attachment) -> None:
         """Load the joint model until `end_loan` (`gossipd.script.turns.loan`)."""
@@ -346,8 +330,7 @@ class Handover:
         joint = attachment.segments.model if attachment.segments else None
         with moving_along(self._optimizers):
             self.loans.lend(self._weights, joint, buffers=attachment.welcome.exchanges_buffers)
-        self._mixing_samples = None
-        self._idle_sample = None
+        self.mistakes.forget_mixing()
         self.loaded = self._fingerprint()
 
     def end_loan(self) -> None:
@@ -361,11 +344,6 @@ class Handover:
     @property
     def _all_optimizers(self) -> list[Any]:
         return [] if self._optimizers is None else self._optimizers.with_wrappers
-
-    def forget_mixing(self) -> None:
-        """Do not check the next step against the last `apply`. That has only shortened the script's
-        own change, which a healthy step may undo."""
-        self._mixing_samples = None
 
     @contextmanager
     def showing(self, attachment: Attachment, vector: memoryview | None) -> Iterator[None]:
@@ -405,71 +383,3 @@ class Handover:
         self._unshared_watcher = None
         if unshared is not None:
             unshared.finish()
-
-    def check_idling(self, calls: int) -> None:
-        """Warn if the weights change although the optimizer takes no step. `calls` counts the calls
-        of `peer.step` since the last optimizer step."""
-        if calls % IDLE_CALLS or self._has_warned_of_idling:
-            return
-        before = self._idle_sample
-        self._idle_sample = self._weights.sample()
-        # The first check after an optimizer step only takes a sample: the sample before it may be
-        # older than that step.
-        if calls > IDLE_CALLS and before is not None and _distance(before, self._idle_sample) > 0:
-            self._has_warned_of_idling = True
-            say(
-                "the weights change, but the optimizer that attach was given takes no step(), so"
-                " nothing is exchanged. Call attach without it: then each peer.step() counts"
-            )
-
-    def _check_replaced(self) -> None:
-        """Warn if a parameter was replaced by one that the optimizers do not have."""
-        if self._optimizers is None:
-            return
-        earlier_ids = self._optimized_ids
-        parameters = self._trained.parameters()
-        optimized = weights_in(self._optimizers.with_wrappers)
-        self._optimized_ids = {
-            name: id(weight) for name, weight in parameters.items() if id(weight) in optimized
-        }
-        for name, earlier_id in earlier_ids.items():
-            is_lost = (
-                name in parameters
-                and name not in self._optimized_ids
-                and id(parameters[name]) != earlier_id
-            )
-            if is_lost and parameters[name].requires_grad:
-                # The name begins with the index of its model, as in "0.head.weight". Leave that
-                # out.
-                say(
-                    f"{name.partition('.')[2]} was replaced after attach. The new tensor is"
-                    " exchanged, but the optimizer still trains the old one: make a new optimizer"
-                )
-                return
-
-    def _check_optimizer(self) -> None:
-        """Warn if the optimizer has replaced the mixed weights by a copy of its own (DeepSpeed and
-        other optimizers with master weights do)."""
-        if self._mixing_samples is None or self._has_warned_of_overwriting:
-            return
-        (before, after) = self._mixing_samples
-        self._mixing_samples = None
-        if has_undone_mixing(before, after, self._weights.sample()):
-            self._has_warned_of_overwriting = True
-            say(
-                "the optimizer overwrites the weights that the network has mixed: it keeps a copy"
-                " of its own (master weights). Train without it; other peers do not help this one"
-            )
-
-
-def has_undone_mixing(before: list[float], mixed: list[float], now: list[float]) -> bool:
-    """Check whether a step has taken the weights back to where they were before the mixing: they
-    are `now` ten times nearer to `before` than to `mixed`.
-    """
-    if _distance(before, mixed) <= MIN_MIXED_FRACTION * max(map(abs, mixed), default=0.0):
-        return False
-    return 10 * _distance(now, before) < _distance(now, mixed)
-
-
-def _distance(a: list[float], b: list[float]) -> float:
-    return max((abs(x - y) for x, y in zip(a, b, strict=True)), default=0.0)

@@ -44,7 +44,7 @@ def test_arrays_of_cupy_are_read_and_changed_in_place(cupy):
     sent = np.zeros(2, np.float32)
     assert weights.distance(sent.data) == 5
     assert weights.write(sent.data, buffers=True)
-    assert sent.tolist() == weights.sample() == [3, 4]
+    assert sent.tolist() == weights.sample().tolist() == [3, 4]
     assert weights.are_finite(buffers=True)
 
     weights.replace((sent * 2).data, buffers=True)
