@@ -188,7 +188,7 @@ class RealExchanges(Lockstep):
         peer.has_turn = True
         trainer = peer.algorithm.trainer
         has_fragment = isinstance(trainer, ScriptTrainer) and trainer.has_fragment
-        peer.has_steps = progress.steps > 0 if leg is None else has_fragment
+        peer.has_steps = has_fragment or (leg is None and progress.steps > 0)
         if progress.steps:
             peer.lags.on_steps(round)
         if progress.losses is not None:

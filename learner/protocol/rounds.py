@@ -72,7 +72,7 @@ class LocalDone:
     damping: float = UNKNOWN  # for the daemon to announce (`learner.job.damping`)
     step_factor: float = 1.0  # the factor by which `scaffold` has shortened this round's change
     can_stream: bool = False  # whether the script can take a turn in legs
-    has_fragment: bool = False  # whether a leg has ended with a change to send, even without steps
+    has_fragment: bool = False  # whether streaming has left a change to send, even without steps
 
     @property
     def has_change(self) -> bool:

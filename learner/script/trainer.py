@@ -30,7 +30,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
-from fractions import Fraction
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -51,8 +50,8 @@ from learner.protocol.scripts import ScriptTold
 from learner.script.answers import evaluation_of, finite_metrics
 from learner.script.attachment import NOT_FINITE, AttachedScript
 from learner.script.by_clock import Scaling, TurnClock
-from learner.script.fragments import ranges_of
 from learner.script.greeting import script_mu
+from learner.script.legs import Legs
 from learner.script.outliers import TurnGuard
 from learner.script.personal import EarlierRuns
 from learner.script.run_model import RunModel
@@ -121,12 +120,10 @@ class ScriptTrainer:
         self._round = 0  # the first round of the turn
         self.turn = UNPLANNED  # the turn's span and overlap, which the caller sets before `begin`
         self.leg: Leg | None = None  # the same for a streamed turn's next steps
-        self.is_streamed = False  # whether `x` is the joint model, beside the script's own weights
-        # A joint state has no buffers. Those in `x` are this peer's until their fragment's entry.
-        self._own_buffer_values = 0
-        self.has_fragment = False  # whether the last leg has ended with a fragment to send
-        self._unsent_share = Fraction(0)  # of the last weights of a script that has ended
-        self._corrected_weights: slice | None = None  # those of the last result
+        self._legs: Legs | None = None  # only while the model is streamed
+        self.has_fragment = False  # whether there is a change to send, even without steps
+        # Whether `x` has the last weights of a script that has ended while it was streamed.
+        self._has_last_weights = False
         self._norm = 0.0  # the norm of the parameters before the turn, for the guard
         # The norm of the parameters as `check` has computed it, which saves computing it again for
         # the next turn. None if `x` may have changed since.
@@ -324,13 +321,11 @@ class ScriptTrainer:
             raise LearnerError("script", NO_SCRIPT)
         if self._script.has_ended:
             self._wait_one_turn()  # a new script may attach meanwhile
-        if self._unsent_share > 0 and self._script.has_ended and self.leg is not None:
-            self._unsent_share -= Fraction(1, self.leg.fragment.count)
-            self.has_fragment = True
-            self.has_gradient = False
+        if self._script.has_ended:
+            self._offer_last_weights()
         if self._rests or self._script.has_ended:
             return
-        self._unsent_share = Fraction(0)
+        self.drop_last_weights()
         if self.leg is not None and not self._script.hello.can_stream:
             if not self.has_script():
                 raise LearnerError("script", NO_SCRIPT)
@@ -422,27 +417,18 @@ class ScriptTrainer:
             share=1.0 if self.clock is None else self.clock.rate_share,  # scales the learning rate
             judges=script_guards_steps,
             norm=self._norm,
-            leg=None if self.leg is None else self._describe_leg(self.leg),
+            leg=self._announce_leg(),
         )
         self._drops_momentum = False
         self._script.is_streamed = self.is_streamed
         if self.is_streamed:  # from now on, each result brings the correction of its fragment
             self._has_correction = False
-            self._corrected_weights = None
 
-    def _describe_leg(self, leg: Leg) -> Message:
-        """`gossipd.script.transport.requests.Leg` explains the fields."""
-        weights, buffers = ranges_of(self.layout, leg.fragment)
-        corrected = self._corrected_weights or slice(0, 0)
-        return {
-            "first_step": leg.first_step,
-            "steps": leg.steps,
-            "weights": (weights.start, weights.stop),
-            "buffers": (buffers.start, buffers.stop),
-            "corrected": (corrected.start, corrected.stop),
-            "is_fixed": self._job.plan.is_fixed,
-            "is_joint": self.is_joint,
-        }
+    def _announce_leg(self) -> Message | None:
+        if self.leg is None or self._legs is None:
+            return None
+        is_fixed = self._job.plan.is_fixed
+        return self._legs.announce(self.leg, is_fixed=is_fixed, is_joint=self.is_joint)
 
     def _extent_of_turn(self) -> tuple[int, int, int]:
         """Return the first round that the script trains, the turn's span, and its overlap."""
@@ -539,18 +525,40 @@ class ScriptTrainer:
                 self._script.send_with_model("proceed")
                 self._server.receive("loaded")  # the mixing must not change `x` before that
 
+    # Streaming.
+
+    @property
+    def is_streamed(self) -> bool:
+        """Whether `x` is the joint model, beside the script's own weights."""
+        return self._legs is not None
+
     def _take_fragment(self, leg: Leg, *, ends: bool) -> None:
         """Let the script write a fragment. A script that `ends` writes all of its weights."""
+        assert self._legs is not None
         self._server.send("write")
         self.has_gradient = self._server.receive("written")["gradient"]
         self.has_fragment = True
-        self._unsent_share = 1 - Fraction(1, leg.fragment.count) if ends else Fraction(0)
+        if ends:
+            self._legs.on_script_ended()
+            self._legs.on_sent(leg)
+
+    def _offer_last_weights(self) -> None:
+        """Offer what has not left yet of a script that has ended: in this leg, or all at once."""
+        if self.leg is not None and self._legs is not None and self._legs.has_last_weights:
+            self._legs.on_sent(self.leg)
+        elif not self._has_last_weights:
+            return
+        self.has_fragment = True
+        self.has_gradient = False
 
     def begin_streaming(self, *, keeps_own: bool, has_joint_buffers: bool) -> None:
-        """Note that `x` has the joint weights now. Unless it `keeps_own`, the script loads them."""
-        layout = self.layout
-        self._own_buffer_values = 0 if has_joint_buffers else layout.dimension - layout.trained
-        self.is_streamed = True
+        """Call this before `x` gets the joint weights. Unless it `keeps_own`, the script loads
+        them."""
+        self._legs = Legs(self.layout, has_joint_buffers=has_joint_buffers)
+        if keeps_own and self._script.has_ended:  # no script has the weights that stay behind
+            self.model.memory.sent.copy_(self.x)
+            self._legs.on_script_ended()
+        self._has_last_weights = False
         self._script.is_streamed = True
         self._script.changed_ranges = ()
         self._unmixed = None
@@ -563,24 +571,29 @@ class ScriptTrainer:
 
     def on_result(self, ranges: tuple[slice, slice]) -> None:
         """Note that an entry has changed a fragment's weights and buffers in `x`."""
+        assert self._legs is not None
         self._script.note_change(
             tuple(part for part in ranges if part not in self._script.changed_ranges)
         )
-        self._corrected_weights, buffers = ranges
-        self._own_buffer_values -= buffers.stop - buffers.start
+        self._legs.on_result(*ranges)
         self._has_correction = False
         self.mark_joint()
 
     def drop_last_weights(self) -> None:
-        """Send no further fragment of a script that has ended."""
-        self._unsent_share = Fraction(0)
+        """Send nothing further of a script that has ended."""
+        self._has_last_weights = False
+        if self._legs is not None:
+            self._legs.drop_last_weights()
 
     def stop_streaming(self) -> None:
         """Let `x` be this peer's own model again, as a merge or a whole turn needs."""
-        self.is_streamed = False
-        if self._unsent_share > 0:
-            self._unsent_share = Fraction(0)
+        has_last_weights = self._legs is not None and self._legs.has_last_weights
+        self._legs = None
+        if has_last_weights:
             self.put(self.model.memory.sent)
+            self._has_last_weights = True
+
+    # The correction.
 
     @contextmanager
     def editing_result(self, edit: EditResult | None) -> Iterator[None]:
@@ -659,6 +672,7 @@ class ScriptTrainer:
         self._script.note_change(ranges)
         self._checked_norm = None
         self.model.has_weights = True
+        self._has_last_weights = False
         self._unmixed = None
 
     @property
@@ -668,7 +682,7 @@ class ScriptTrainer:
 
     def mark_joint(self, is_joint: bool = True) -> None:
         """Set `is_joint`, which the script learns with its next model."""
-        has_own_buffers = self.is_streamed and self._own_buffer_values > 0
+        has_own_buffers = self._legs is not None and self._legs.has_own_buffers
         self._script.is_joint = is_joint and not has_own_buffers
 
     def reset_optimizer(self) -> None:
@@ -677,7 +691,7 @@ class ScriptTrainer:
         """
         self._script.drop_own_steps()
         if self.is_streamed:
-            self._unsent_share = Fraction(0)
+            self.drop_last_weights()
             self._script.reload_model()
 
     def discard_steps(self) -> None:

@@ -99,8 +99,8 @@ def test_a_loan_keeps_the_change_of_a_weight_that_is_zero_in_the_joint_model(fol
     assert weights.round().tolist() == [1] * 40
 
 
-def test_a_script_knows_before_each_step_whether_it_will_exchange(folder, training):
-    """Hugging Face's Trainer computes its mean loss only then."""
+def test_a_script_knows_before_each_step_whether_that_ends_a_turn(folder, training):
+    """Hugging Face's Trainer computes and prints its mean loss only then."""
     exchanges_at = []
 
     def train():
@@ -116,7 +116,7 @@ def test_a_script_knows_before_each_step_whether_it_will_exchange(folder, traini
             peer.step()
 
     final_model(folder, training, train)
-    assert exchanges_at == list(range(STEPS, 5 * STEPS + 1, 2))
+    assert exchanges_at == list(range(STEPS, 5 * STEPS + 1, STEPS))
 
 
 def test_an_evaluation_does_not_cost_the_steps_that_it_waits_for(learner, training):
@@ -188,6 +188,50 @@ def test_the_last_weights_all_arrive_although_the_fragments_change(learner, trai
     run_legs(learner, 2, range(4))
     run_legs(learner, 3, range(8), count=8)
     assert joint_weights(learner) == [100] * 32
+
+
+def test_the_last_weights_all_arrive_although_the_next_turn_is_not_streamed(learner, training):
+    training(counting(13, last_value=100.0))
+    begin(learner)
+    run_legs(learner, 2, range(4))
+    assert learner.ask(RunLocal(3, turn=Turn()))[0].has_change
+    exchange(learner, 3, Fragment())
+    assert joint_weights(learner) == [100] * 32
+    assert not learner.ask(RunLocal(4, turn=Turn()))[0].has_change
+
+
+def test_the_last_weights_all_arrive_although_streaming_begins_after_them(learner, training):
+    training(counting(5, last_value=100.0))
+    begin(learner)
+    run_legs(learner, 2, range(4))
+    assert joint_weights(learner) == [100] * 32
+
+
+def test_a_script_is_not_told_of_a_model_that_has_buffers_of_its_own(learner, training):
+    seen = []
+
+    def train():
+        model = nn.Sequential(nn.Linear(4, 8), nn.BatchNorm1d(8))
+        optimizer = torch.optim.SGD(model.parameters(), 0.01)
+        peer = gossipd.attach(model, optimizer)
+        while not peer.finished:
+            model(torch.randn(4, 4)).square().sum().backward()
+            optimizer.step()
+            seen.append((peer.step(), peer.is_joint))
+
+    script = training(train)
+    learner.configure(rounds=20, **JOB)
+    ask(learner, RunLocal(1, turn=Turn()))
+    digest = learner.ask(FoundHistory())[0].digest
+    ask(learner, TakeJointState(digest=digest, keeps_turn=False, own_share=0.0))
+    layout = EntryLayout(PARTS, (), counted=(), fragment=Fragment(3, 4))
+    ask(learner, Mix(1, Contribution("me", 0.0), (), entry=layout))
+    run_legs(learner, 2, range(4))
+    run_legs(learner, 3, range(2))
+    learner.finish()
+    script.ended()
+    assert (True, True) in seen
+    assert (True, False) not in seen
 
 
 def test_a_script_with_arrays_goes_on_after_a_streamed_entry(learner, training):

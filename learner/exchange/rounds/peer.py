@@ -48,6 +48,7 @@ from learner.protocol.messages import Encode, Meet, Message, Mix, OfferMerge, Ru
 from learner.protocol.shared_memory import Pool
 from learner.protocol.slices import EntryLayout
 from learner.protocol.sums import SumCommand
+from learner.script.trainer import ScriptTrainer
 from learner.training.local_training import State
 
 logger = logging.getLogger("learner")
@@ -185,10 +186,12 @@ class GossipExchange:
         self._command = command
         if command.leg is not None:
             return NO_PAYLOAD
-        self._is_unmixed = bool(steps) or command.turn.is_planned
+        trainer = self._algorithm.trainer
+        has_change = steps > 0 or (isinstance(trainer, ScriptTrainer) and trainer.has_fragment)
+        self._is_unmixed = has_change or command.turn.is_planned
         if command.turn.is_planned:
             self._unencoded = message
-            self.sliced.on_turn(first_row(message) if steps else None)
+            self.sliced.on_turn(first_row(message) if has_change else None)
             return NO_PAYLOAD
         self._sent = (
             Sent(first_row(message)) if self._is_async else self.gossip.encode(message, command)

@@ -229,11 +229,11 @@ class StreamedMember:
 
     def _share_weights(self, *, keeps_own: bool, has_joint_buffers: bool) -> None:
         """Make `x` the joint weights, which the script loads unless it `keeps_own`."""
+        self._trainer.begin_streaming(keeps_own=keeps_own, has_joint_buffers=has_joint_buffers)
         weights = self._trainer.x[:, : self._round.weight_count]
         weights.copy_(self._round.start)
         self._round.shared = replace(self._round.shared, start=weights)
         self._round.own = replace(self._round.own.after_mixing(), capped=None)
-        self._trainer.begin_streaming(keeps_own=keeps_own, has_joint_buffers=has_joint_buffers)
 
     def _share_momentum(self) -> None:
         """Make the script's lookahead the momentum, and complete the state of `scaffold`."""
