@@ -396,10 +396,10 @@ class Peer:
             raise Refused(REPLACED)
 
     def has_done_turn(self) -> bool:
-        """Check whether the turn, or its leg, has all its steps. The next `step` then exchanges
-        weights, unless gossipd needs further steps to check a suspicious loss.
+        """Check whether the turn has all its steps. The next `step` then exchanges weights,
+        unless gossipd needs further steps to check a suspicious loss.
         """
-        return self._training is not None and self._turns.exchanges_next()
+        return self._training is not None and self._turns.ends_turn_next()
 
     @property
     def steps_done(self) -> int:

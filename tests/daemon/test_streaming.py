@@ -255,6 +255,7 @@ async def test_all_wait_with_compression_while_one_script_cannot_stream(peers, m
         ("restart", 20.0, ["model", "state"]),
         *((event, 9.0, []) for event in ("pause", "sleep", "cut", "hang")),
         ("flap", 20.0, []),
+        ("hang", 15.0, ["state"]),  # more than 8 turns, which are shorter than waiting ones
         *((event, 45.0, ["state"]) for event in ("pause", "hang", "cut")),
     ],
     ids=str,

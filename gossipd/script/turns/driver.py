@@ -241,11 +241,16 @@ class Turns:
         has_turn = self._state.phase in (Phase.TRAINING, Phase.DETACHED)
         return has_turn and self.steps.is_turn_complete()
 
-    def exchanges_next(self) -> bool:
-        """Check whether `after_step` will offer weights. A leg's steps are the overlap of the leg
-        before it, so its `turn` arrives only in that call."""
-        ends_overlap = self._state.is_leg and self._state.must_wait(self.steps.taken)
-        return ends_overlap or self.has_done_turn()
+    def ends_turn_next(self) -> bool:
+        """Check whether `after_step` will end a turn, and not only one of its legs. A leg's steps
+        are the overlap of the leg before it, so its `turn` arrives only in that call."""
+        state = self._state
+        if not state.is_leg:
+            return self.has_done_turn()
+        if state.phase is Phase.TRAINING:
+            return self.has_done_turn() and not self.steps.in_later_legs
+        is_last_leg = 0 < self.steps.in_later_legs <= state.overlap
+        return is_last_leg and state.must_wait(self.steps.taken)
 
     @property
     def steps_done(self) -> int:
@@ -405,7 +410,9 @@ class Turns:
                     self._handover.apply_fragments(changed)
             case Apply(changed, keeps_steps):
                 self._is_streamed = False
-                self._loaded_models += 1
+                # A script that streams is told only of the joint model.
+                if self._is_shared_joint or not effect.is_streamed:
+                    self._loaded_models += 1
                 if changed is None:  # the whole model is replaced
                     self.local.forget_model()
                     self._dropped_steps = self.steps.taken

@@ -131,7 +131,8 @@ class Apply:
     - `changed`: the ranges of the shared vector to load, or None for the whole model;
     - `keeps_steps`: true if the script has trained on since the snapshot. Then only the change that
       the mixing made is added;
-    - `is_streamed`: true if the ranges are fragments, which are overwritten in any case.
+    - `is_streamed`: true if the model is streamed. Ranges are then fragments, which are overwritten
+      in any case.
     """
 
     changed: Ranges | None
@@ -208,7 +209,7 @@ def _on_message(state: State, message: Received, steps: int) -> Transition:
     applied = replace(state, model_version=model.version, held=None)
     answered, effects = _answer(applied, message.request)
     keeps_steps = is_mixed and steps > 0
-    return answered, [Apply(model.changed, keeps_steps, is_mixed and model.is_streamed), *effects]
+    return answered, [Apply(model.changed, keeps_steps, model.is_streamed), *effects]
 
 
 def _answer(state: State, request: Request | None) -> Transition:

@@ -54,7 +54,8 @@ class PlanSettings:
     fragments: int = setting(
         1,
         "a fixed plan for scripts, with plan.bits: stream the model in so many fragments, from"
-        f" {MIN_FRAGMENTS} on, while the steps go on; 1: the scripts wait for each exchange",
+        f" {MIN_FRAGMENTS} to {MAX_FRAGMENTS}, while the steps go on; 1: the scripts wait for each"
+        " exchange",
         minimum=1,
         maximum=MAX_FRAGMENTS,
         since=STREAMING_SINCE,
