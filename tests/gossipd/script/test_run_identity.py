@@ -3,6 +3,7 @@
 import pytest
 
 import gossipd
+from gossipd import client
 from gossipd.client import locate
 from gossipd.script.runs import asking, identity
 from gossipd.script.runs import config as config_module
@@ -23,7 +24,10 @@ def start(monkeypatch, folder):
         answers = [usual | change for change in changes]
 
         def call(target, method, params=None):
-            return {"peer": peer} if method == "node.info" else answers.pop(0)
+            if method == "node.info":
+                return {"peer": peer}
+            # Once the run is identified, `attach` meets a learner without a daemon.
+            return answers.pop(0) if answers else client.call(target, method, params)
 
         monkeypatch.setattr(config_module, "_declared", DeclaredConfig(values, followed))
         monkeypatch.setattr(identity, "call", call)
