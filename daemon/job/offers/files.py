@@ -28,12 +28,6 @@ MAX_FILES = 50
 FILE_NAME = re.compile(r"(\w{1,64}/){0,4}\w[\w-]{0,63}\.py", re.ASCII)
 DEVICE_NAME = re.compile(r"(^|/)(con|prn|aux|nul|com\d|lpt\d)(/|\.py$)", re.IGNORECASE)  # Windows
 ENCODING = re.compile(r"[ \t]*#.*?coding[:=][ \t]*([-\w.]+)")  # PEP 263, in the first two lines
-# Letters and marks that Python calls printable, and even takes in names, but that no font draws
-# (Unicode's Default_Ignorable_Code_Point). U+FE0F after a symbol only makes that an emoji.
-NOT_DRAWN = re.compile(
-    r"[\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u3164\ufe00-\ufe0e\uffa0\U000e0100-\U000e01ef]"
-    r"|(?<![\u203c-\u2bff\U0001f170-\U0001faff])\ufe0f"
-)
 # A name and its text, as in `name = "…"`, `name: str = "…"`, `"name": "…"` and `x["NAME"] = "…"`.
 # Comments count too. The other forms are the defaults of a flag and of an environment variable.
 TEXT = r"""\s*[rb]?(["'])(?P<text>[^"'\n]*)\2"""
@@ -105,10 +99,7 @@ def checked_offer(table: Any) -> Offer:
 
 
 def _why_misleading(text: str) -> str:
-    hidden = hidden_character(text)
-    if hidden is None and (match := NOT_DRAWN.search(text)):
-        hidden = text.count("\n", 0, match.start()) + 1, match[0]
-    if hidden:
+    if hidden := hidden_character(text):
         number, character = hidden
         return f"line {number} has an invisible character; write it as {character!a}"
     for line in text.split("\n")[:2]:

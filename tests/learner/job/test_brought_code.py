@@ -36,12 +36,16 @@ def test_text_without_the_file_says_who_reads_it():
 
 @pytest.mark.parametrize(
     "hidden",
-    ["\x1b[2K", "\u202e", "\u200b", "\x00", "a\rb"],
-    ids=["ansi", "bidi", "zero", "nul", "cr"],
+    ["\x1b[2K", "\u202e", "\u200b", "\x00", "a\rb", "\u3164", "a\ufe0f", "\U000e0100"],
+    ids=["ansi", "bidi", "zero", "nul", "cr", "filler", "selector", "ideographic selector"],
 )
 def test_owners_see_all_characters_of_the_code(hidden):
     with pytest.raises(SchemaError, match="line 2 has a character that its reader would not see"):
         job(f"import torch\nx = '{hidden}'\n")
+
+
+def test_code_may_have_an_emoji():
+    assert job("print('\u26a0\ufe0f')\n").model.code
 
 
 def test_code_has_to_be_named_and_bounded():
