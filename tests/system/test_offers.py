@@ -3,7 +3,9 @@
 import hashlib
 import json
 import os
+import re
 import signal
+from pathlib import Path
 
 import psutil
 import pytest
@@ -76,6 +78,16 @@ if "GOSSIPD_BROKER" in os.environ:
     with open("child", "w") as file:
         file.write(str(child.pid))
 """
+# At a partner, the script notes each start, with what it can read of another text's file.
+COUNTS_STARTS = """\
+if "GOSSIPD_BROKER" in os.environ:
+    try:
+        seen = open(OTHER_FILE).read()
+    except OSError:
+        seen = ""
+    with open("starts", "a") as file:
+        file.write(f"start{seen} ")
+"""
 
 
 def has_ended(pid):
@@ -83,6 +95,10 @@ def has_ended(pid):
         return psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return True
+
+
+def working_folder(approval):
+    return Path(re.search(r"It writes to (.*)\.", approval)[1])
 
 
 def starts(peer):
@@ -135,15 +151,14 @@ def test_each_text_runs_only_after_its_owner_has_approved_it(desk):
 @pytest.mark.gate
 def test_the_script_reaches_only_what_the_approval_says(desk, monkeypatch):
     monkeypatch.setenv("OWNERS_SECRET", "1")
-    bob = desk.start("bob", "{offer}")
+    desk.start("bob", "{offer}")
     (desk.folder / "bob" / "private.txt").write_text("private")
     desk.edit("alice", "train.py", "import gossipd\n", f"import gossipd\n{PROBES}")
     desk.submit(training=ALONE)
     desk.run("--offer")
-    desk.approve("bob")
+    worked = working_folder(desk.approve("bob")) / "worked.json"
     desk.submit()
     desk.run("--offer", "--set", "lr=0.25")
-    worked = bob.data_dir / "offered" / "work" / "worked.json"
     wait_until(lambda: worked.exists() and worked.read_text(), LIMIT_S, "the script")
     assert json.loads(worked.read_text()) == ["data", "status"]
 
@@ -153,10 +168,10 @@ def test_a_torch_script_with_loader_workers_and_a_saved_model_runs_confined(desk
     (desk.folder / "alice" / "train.py").write_text(WITH_TORCH)
     desk.submit()
     desk.run("--queue", "--offer")
-    desk.approve("bob")
+    work = working_folder(desk.approve("bob"))
     assert by_owner(desk.until_finished(1, "alice", "bob"), "rounds") == {"alice": 2, "bob": 2}
     wait_until(lambda: bob.events("script.ended"), LIMIT_S, "the script's end")
-    assert list((bob.data_dir / "offered" / "work").rglob("model.pt"))
+    assert list(work.rglob("model.pt"))
     assert "a DataLoader gets no workers here" in (bob.data_dir / "script.log").read_text()
 
 
@@ -178,12 +193,12 @@ def test_a_missing_package_is_named_and_an_owner_without_an_offer_says_so(desk, 
 
 def test_a_text_leaves_no_process_and_no_module_to_the_next(desk):
     path = f"PYTHONPATH=.:{os.environ.get('PYTHONPATH', '')}:"
-    bob = desk.start("bob", "{offer}", prefix=["env", path])
-    work = bob.data_dir / "offered" / "work"
+    desk.start("bob", "{offer}", prefix=["env", path])
     desk.edit("alice", "train.py", "import gossipd\n", f"import gossipd\n{LEAVES_BEHIND}")
     desk.submit()
     desk.run("--queue", "--offer")
     approval = desk.approve("bob")
+    work = working_folder(approval)
     desk.until_finished(1, "alice", "bob")
     child = int((work / "child").read_text())
     try:
@@ -191,12 +206,30 @@ def test_a_text_leaves_no_process_and_no_module_to_the_next(desk):
         desk.run("--queue", "--offer")
         desk.approve("bob")
         desk.until_finished(2, "alice", "bob")
-        left = {"process": not has_ended(child), "module": (work / "planted").exists()}
+        left = {"process": not has_ended(child), "module": any(work.parent.glob("*/planted"))}
     finally:
         if not has_ended(child):
             psutil.Process(child).kill()
     assert left == {"process": False, "module": False}
     assert f"{desk.folder / 'bob'} (Python modules" not in approval
+
+
+def test_a_text_finds_its_own_files_again_and_none_of_another_text(desk):
+    def train(number, *flags, is_new_text):
+        desk.run("--queue", "--offer", *flags)
+        approval = desk.approve("bob") if is_new_text else ""
+        desk.until_finished(number, "alice", "bob")
+        return approval
+
+    desk.start("bob", "{offer}")
+    desk.submit()
+    counting = f"import gossipd\nOTHER_FILE = ''\n{COUNTS_STARTS}"
+    desk.edit("alice", "train.py", "import gossipd\n", counting)
+    first = working_folder(train(1, is_new_text=True)) / "starts"
+    train(2, "--set", "lr=0.25", is_new_text=False)
+    desk.edit("alice", "train.py", "OTHER_FILE = ''", f"OTHER_FILE = {str(first)!r}")
+    second = working_folder(train(3, is_new_text=True)) / "starts"
+    assert (first.read_text(), second.read_text()) == ("start start ", "start ")
 
 
 @pytest.mark.parametrize(("code", "status"), [("ask", "offers a script"), ("refuse", "refuses")])
@@ -226,7 +259,6 @@ def test_changed_files_names_and_versions_run_nothing_that_was_not_approved(desk
     alice = desk.peers["alice"]
     bob = desk.start("bob", "{offer}")
     desk.submit()
-    ran = bob.data_dir / "offered" / "work" / "ran"
     files = {f"{name}.py": f"open('ran', 'a').write('{name} ')" for name in ("read", "other")}
 
     def stored(main, files):
@@ -249,7 +281,7 @@ def test_changed_files_names_and_versions_run_nothing_that_was_not_approved(desk
 
     read = stored("read.py", files)
     post(read)
-    desk.approve("bob")
+    ran = working_folder(desk.approve("bob")) / "ran"
     until_ended(1)
 
     # Both copies at the partner are changed. It fetches the approved text again.

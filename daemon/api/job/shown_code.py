@@ -110,7 +110,7 @@ async def _describe_offer(job: LocalJob, digest: str) -> BroughtCode:
     brought["text"] = "\n".join(whole_text(_files_of(offer)))
     brought["hash"] = digest
     if takes_offers(job.board.limits.script):
-        command = job.script.offered_command(offer.main)
+        command = job.script.offered_command(offer.main, digest)
         script["command"] = shell.join(command.words)
         if command.reach is not None:
             script["writes"] = str(command.working_folder)

@@ -7,7 +7,9 @@ that the owner's command names, and `learner.code_reads`. It can write only its 
 Rules kept here:
 - the script's folder is written anew for each start, from the text with the approved hash. The
   sandbox cannot write there;
-- until the sandbox is closed, nothing depends on the working folder, which an earlier script has
+- each text has a working folder of its own, which stays. So a script finds its checkpoints after a
+  restart, and no text can leave a file for another;
+- until the sandbox is closed, nothing depends on the working folder, which an earlier start has
   written. `learner.sandbox.script` enters it only afterwards;
 - no search path leads into the working folder, or a file there would run in place of a library.
 """
@@ -30,6 +32,9 @@ from learner.sandbox.confinement import Reach
 
 PLACEHOLDER = "{offer}"
 READ_ONLY = 0o400
+# The digits of a text's hash in its working folder's name. With 16, a leader could find two texts
+# that share a folder.
+FOLDER_DIGITS = 32
 # Where libraries look for pretrained models, by the variable that says so. The script has another
 # home, and reads these folders only if they are in `learner.code_reads`.
 CACHES = {"HF_HUB_CACHE": "~/.cache/huggingface/hub", "TORCH_HOME": "~/.cache/torch"}
@@ -75,8 +80,8 @@ class OfferedCommand:
     reach: Reach | None
 
     @classmethod
-    def of(cls, config: Config, main: str, *, is_confined: bool) -> OfferedCommand:
-        """`main` is the script's path among the offered files."""
+    def of(cls, config: Config, main: str, *, digest: str, is_confined: bool) -> OfferedCommand:
+        """`main` is the script's path among the offered files, and `digest` is their hash."""
         code_folder = config.data_dir.absolute() / "offered" / "code"
         own_folder = Path(config.learner.script_dir).absolute()
         program, *flags = _words(config.learner.script)
@@ -88,7 +93,7 @@ class OfferedCommand:
         words = [str(code_folder / main) if w == PLACEHOLDER else w for w in (program, *flags)]
         if not is_confined:
             return cls(tuple(words), code_folder, own_folder, reach=None)
-        working_folder = code_folder.with_name("work")
+        working_folder = code_folder.with_name(f"work-{digest[:FOLDER_DIGITS]}")
         paths += (str(Path(path).expanduser().absolute()) for path in config.learner.code_reads)
         secrets = tuple(map(os.path.abspath, config.secrets))  # the script starts in another folder
         reach = Reach((*paths, str(code_folder)), (str(working_folder),), secrets)

@@ -319,7 +319,7 @@ class ScriptProcess:
         while offer is None:  # the stored copy was deleted, and no neighbour has one
             await trio.sleep(RETRY_S)
             offer = await self._attachments.offer(job.experiment.script)
-        command = self.offered_command(offer.main)
+        command = self.offered_command(offer.main, job.experiment.script)
         await trio.to_thread.run_sync(command.write, offer)
         # Check this last: the job, the approval or the owner's settings may have changed meanwhile.
         is_confined = command.reach is not None
@@ -333,9 +333,10 @@ class ScriptProcess:
         is_current = posted is not None and posted.job.experiment.script == job.experiment.script
         return is_current and self._board.may_run_offer(job)
 
-    def offered_command(self, main: str) -> OfferedCommand:
-        """Return how this peer would run an offer whose script is the file `main`."""
-        return OfferedCommand.of(self._config, main, is_confined=self._board.limits.confines_offers)
+    def offered_command(self, main: str, digest: str) -> OfferedCommand:
+        """Return how this peer would run the file `main` of the offer with the hash `digest`."""
+        is_confined = self._board.limits.confines_offers
+        return OfferedCommand.of(self._config, main, digest=digest, is_confined=is_confined)
 
     def why_no_offer(self, posted: PostedJob) -> Status | None:
         """Return an obstacle if this peer runs only offered scripts, and the job offers none."""
