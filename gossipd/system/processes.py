@@ -21,7 +21,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO, NoReturn
 
@@ -344,6 +344,30 @@ class ProcessTree:
             win32job.TerminateJobObject(self._job, 1)
         else:
             _signal_group(self._pid, signal.SIGKILL)
+
+    @contextlib.contextmanager
+    def ending_with_this_process(self) -> Iterator[None]:
+        """Have the system kill the tree if this process dies within the block, and at the block's
+        end. macOS cannot do that, and on Windows the job object does it anyway. Raises OSError.
+        """
+        if sys.platform == "linux":
+            import fcntl
+
+            # When one end of a pipe closes, the kernel signals the owner of the other (O_ASYNC in
+            # `man 2 fcntl`). Only this process has the two ends, so the tree cannot undo that, as
+            # it could with PR_SET_PDEATHSIG. Either end may close first.
+            with contextlib.ExitStack() as stack:
+                ends = os.pipe()
+                for end in ends:
+                    stack.callback(os.close, end)
+                with contextlib.suppress(ProcessLookupError):  # the tree has ended already
+                    for end in ends:
+                        fcntl.fcntl(end, fcntl.F_SETOWN, -self._pid)
+                        fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
+                        fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+                yield
+        else:
+            yield
 
 
 def lower_priority(pid: int, nice: int) -> None:

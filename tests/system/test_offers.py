@@ -214,6 +214,24 @@ def test_a_text_leaves_no_process_and_no_module_to_the_next(desk):
     assert f"{desk.folder / 'bob'} (Python modules" not in approval
 
 
+def test_a_script_and_its_children_end_with_a_daemon_that_is_killed(desk):
+    bob = desk.start("bob", "{offer}")
+    stays = f"import gossipd\n{LEAVES_BEHIND}    time.sleep(300)\n"
+    desk.edit("alice", "train.py", "import gossipd\n", stays)
+    desk.submit()
+    desk.run("--queue", "--offer")
+    child = working_folder(desk.approve("bob")) / "child"
+    wait_until(lambda: child.exists() and child.read_text(), LIMIT_S, "the script's child")
+    pids = [bob.events("script.started")[0]["data"]["pid"], int(child.read_text())]
+    try:
+        os.kill(bob.process.pid, signal.SIGKILL)
+        wait_until(lambda: all(map(has_ended, pids)), 20, "the end of the script's processes")
+    finally:
+        for pid in pids:
+            if not has_ended(pid):
+                psutil.Process(pid).kill()
+
+
 def test_a_text_finds_its_own_files_again_and_none_of_another_text(desk):
     def train(number, *flags, is_new_text):
         desk.run("--queue", "--offer", *flags)

@@ -37,6 +37,7 @@ class Launch:
     folder: str  # '' for the daemon's working directory
     variables: dict[str, str]  # in addition to the daemon's environment
     descriptors: tuple[int, ...] = ()  # the open files that it inherits
+    ends_with_daemon: bool = False  # even if the daemon is killed; otherwise it may attach again
 
 
 def script_variables(config: Config, command: Sequence[str]) -> dict[str, str]:
@@ -70,22 +71,25 @@ async def open_script(launch: Launch, log_file: Path) -> AsyncIterator[trio.Proc
             pass_fds=launch.descriptors,
         )
         process = await trio.lowlevel.open_process(command, **options)
-    try:
-        tree = ProcessTree(process.pid)
-    except OSError:
-        process.kill()
-        raise
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(bound_log, log_file)
-            yield process
-            nursery.cancel_scope.cancel()
-    finally:
-        with trio.CancelScope(shield=True):
-            for end in (tree.terminate, tree.kill):
-                end()
-                with trio.move_on_after(TERMINATE_S):
-                    await process.wait()
+    with contextlib.ExitStack() as stack:
+        try:
+            tree = ProcessTree(process.pid)
+            if launch.ends_with_daemon:
+                stack.enter_context(tree.ending_with_this_process())
+        except OSError:
+            process.kill()
+            raise
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(bound_log, log_file)
+                yield process
+                nursery.cancel_scope.cancel()
+        finally:
+            with trio.CancelScope(shield=True):
+                for end in (tree.terminate, tree.kill):
+                    end()
+                    with trio.move_on_after(TERMINATE_S):
+                        await process.wait()
 
 
 def log_failed_start(log_file: Path, command: str, error: Exception) -> int:

@@ -11,7 +11,7 @@ Rules kept here:
   with the next job, such as the first run with other hyperparameters;
 - a script that has to end gets time to save. All of its processes end with it;
 - a command with {offer} starts only the text that the owner has approved (`daemon.job.offers`), and
-  that text ends when its approval does.
+  that text ends when its approval or the daemon does.
 """
 
 from __future__ import annotations
@@ -303,7 +303,7 @@ class ScriptProcess:
         assert posted is not None
         command = await self._written_offer(posted.job)
         if command.reach is None:
-            yield Launch(command.words, folder, variables)
+            yield Launch(command.words, folder, variables, ends_with_daemon=True)
             return
         broker = Broker(config, is_offered=partial(self._is_offered, posted.job))
         own_end, scripts_end = channels.private_pair()
@@ -311,7 +311,9 @@ class ScriptProcess:
         with scripts_end:
             variables |= search_paths()  # also for the program that closes the sandbox
             confined = command.confined(variables | {BROKER: str(scripts_end.fileno())})
-            yield Launch(confined, folder, variables, (scripts_end.fileno(),))
+            yield Launch(
+                confined, folder, variables, (scripts_end.fileno(),), ends_with_daemon=True
+            )
 
     async def _written_offer(self, job: Job) -> OfferedCommand:
         """Write the files of the job's offer, if they are approved. Raises OSError or BadOffer."""
