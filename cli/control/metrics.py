@@ -17,6 +17,7 @@ from cli.terminal import elapsed
 from cli.without_daemon import also_without_daemon
 from gossipd.client import USAGE, ControlError, Target, call
 from gossipd.installing import install_command
+from gossipd.run_words import is_id
 from gossipd.script.runs.credentials import without_credentials
 from gossipd.system import shell
 from gossipd.tasks.metrics import METRICS
@@ -117,7 +118,7 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
         run = run_names.find_run(listed, word)
         # A run may span several versions of the job, each with its own id. So keep an id that the
         # user has typed, and translate only a number or a name.
-        run_id = word if run is None or run_names.is_id(word) else run["run"]
+        run_id = word if run is None or is_id(word) else run["run"]
         chosen[run_id] = run
     chosen = {key: run and _for_outsiders(run) for key, run in chosen.items()}
     described = {key: run for key, run in chosen.items() if run is not None}

@@ -23,7 +23,6 @@ from cli.control.run_names import (
     HELP,
     find_run,
     finding_run,
-    is_id,
     listed_runs,
     run_id,
     runs_named,
@@ -37,6 +36,7 @@ from cli.without_daemon import also_without_daemon
 from daemon.job.life import State
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, USAGE, ControlError, Target, call
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
+from gossipd.run_words import is_id
 from gossipd.tasks import metrics
 from learner.metadata.checkpoint_metadata import PREFIX_BYTES, read_metadata
 from learner.metadata.model_figures import BEST, EXPORTED, LAST, about_export

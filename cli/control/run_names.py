@@ -1,18 +1,18 @@
 """Finds the run that a user has named on the command line, and makes short labels for runs.
 
-A `word` is what the user has typed: a run's id, its number, or its name. An id is sent to the
-daemon unchanged. So it needs no list of the runs, and works with daemons of all releases.
+A `word` is what the user has typed (`gossipd.run_words`). An id is sent to the daemon unchanged.
+So it needs no list of the runs, and works with daemons of all releases.
 """
 
 from __future__ import annotations
 
 import argparse
 import functools
-import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from gossipd.client import REFUSED, ControlError, Target, call
+from gossipd.run_words import AMBIGUOUS, KnownRun, ids_named, is_id
 
 if TYPE_CHECKING:
     from gossipd.api.runs import DescribedRun
@@ -21,11 +21,6 @@ Command = Callable[[Target, argparse.Namespace], None]
 
 HELP = "a run's number or name from 'gossipctl job runs', or its id"
 MAX_CHOICES = 12  # how many matching runs an error message lists
-
-
-def is_id(word: str) -> bool:
-    """Whether a word has the form of a run's id, such as 3-0123456789abcdef."""
-    return re.fullmatch(r"[0-9]+-[0-9a-f]{16}", word) is not None
 
 
 def listed_runs(target: Target) -> list[DescribedRun]:
@@ -42,18 +37,10 @@ def listed_runs(target: Target) -> list[DescribedRun]:
 
 
 def runs_named(runs: Sequence[DescribedRun], word: str) -> list[DescribedRun]:
-    """Return the runs whose name or number is `word`.
-
-    If there are runs of scripts, the number is the `row`. Otherwise it is the key `number`, which
-    is the version of the job.
-    """
-    has_row_numbers = any("row" in run for run in runs)
-    named = []
-    for run in runs:
-        number = run.get("row") if has_row_numbers else run["number"]
-        if word and word in (run.get("name"), str(number or "")):
-            named.append(run)
-    return named
+    """Return the runs whose name or number is `word`."""
+    known = [KnownRun(run["run"], run.get("row"), run.get("name", "")) for run in runs]
+    ids = ids_named(word, known, has_table=any("row" in run for run in runs))
+    return [run for run in runs if run["run"] in ids]
 
 
 def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
@@ -74,7 +61,7 @@ def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
     choices = [f"{label} ({run['run']})" for run, label in zip(named, labels(named), strict=True)]
     if len(choices) > MAX_CHOICES:
         choices[:-MAX_CHOICES] = [f"{len(choices) - MAX_CHOICES} earlier ones: gossipctl job runs"]
-    first = f"{word!r} fits {len(named)} runs; give the number or the id of one:"
+    first = f"{AMBIGUOUS.format(word=word, count=len(named))}:"
     raise ControlError(REFUSED, "\n".join([first, *choices]), {"kind": "unknown_run"})
 
 

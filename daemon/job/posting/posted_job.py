@@ -6,13 +6,13 @@ The digest is that of the text as the leader posted it, so that it is the same i
 from __future__ import annotations
 
 import hashlib
-import re
 from dataclasses import dataclass
 from functools import cached_property
 
 from daemon.job.state.messages import JobOffer, Proof
 from gossipd.api.jobs import JobBrief
 from gossipd.messages import NO_MESSAGE, Message
+from gossipd.run_words import RUN_ID
 from learner.job.settings import Job
 from overlay.identity.certificates import read_chain
 
@@ -85,4 +85,4 @@ def run_name(version: int, text: str) -> str:
 
 def is_run_name(text: str) -> bool:
     """Whether `text` has the form of `run_name`."""
-    return re.fullmatch(r"[0-9]+-[0-9a-f]{16}", text) is not None
+    return RUN_ID.fullmatch(text) is not None
