@@ -61,4 +61,4 @@ def _run(arguments: argparse.Namespace) -> int:
     is_program = not name.endswith(".py") and shutil.which(name) is not None
     if not is_program or Path(name, "pyproject.toml").is_file():
         arguments.script = script_command(Path(name), script_arguments) or arguments.script
-    return queue_script(arguments) if arguments.queue else run_script(arguments, job)
+    return queue_script(arguments, job) if arguments.queue else run_script(arguments, job)

@@ -18,11 +18,27 @@ from dataclasses import replace
 from typing import Any
 
 from gossipd.api.approval import ShownJob
+from gossipd.client import USAGE, ControlError
 from gossipd.daemon import Daemon
 from learner.job.defaults import NAME, WEIGHTING, as_chosen_for, as_submitted, open_keys
 from learner.job.lengths import open_length_keys, with_length_of
 from learner.job.reading import default_script_job, job_from_table
 from learner.job.settings import Job
+
+HAS_JOB = (
+    "the network has a job for scripts, and another one would end its run; leave out --job. To"
+    " change the job for all entries: gossipctl job submit FILE"
+)
+
+
+def submit_first_job(daemon: Daemon, job: Job) -> None:
+    """Submit the `job` of `gossipd run --queue --job`, which must end no earlier entry's run.
+    Raises ControlError."""
+    shown = daemon.call("job.show")
+    if shown["job"] is None or not _network_job(shown).trains_script:
+        submit_job(daemon, job)
+    elif not _is_template(shown, job):
+        raise ControlError(USAGE, HAS_JOB)
 
 
 def submit_job(daemon: Daemon, job: Job | None, partial: dict[str, Any] | None = None) -> None:

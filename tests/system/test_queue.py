@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from daemon.job.posting.attachments import MAX_KEPT
-from gossipd.client import REFUSED, ControlError
+from gossipd.client import REFUSED, USAGE, ControlError
 from tests.system.desk import LIMIT_S
 from tests.system.waiting import wait_until
 
@@ -134,3 +134,14 @@ def test_null_replaces_a_text_with_none(desk):
     folder = str(desk.folder / "alice")
     desk.peers["alice"].call("queue.add", command=command, folder=folder, values={"schedule": None})
     assert desk.until_finished(1)["config"]["schedule"] is None
+
+
+def test_the_first_entry_can_bring_the_job_and_a_later_one_cannot_change_it(desk):
+    job = desk.folder / "alice" / "job.toml"
+    job.write_text("training.min_peers = 1")  # as in the guide, it names no model
+    desk.run("--queue", "--job", "job.toml")
+    desk.until_finished(1)
+    desk.run("--queue", "--job", "job.toml", "--set", "lr=0.25")
+    job.write_text("training.min_peers = 2")
+    assert "leave out --job" in desk.run("--queue", "--job", "job.toml", code=USAGE)
+    assert desk.until_queue_ends() == ["finished", "finished"]
