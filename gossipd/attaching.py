@@ -44,10 +44,7 @@ from gossipd.script.processes.process_peers import (
     take_place,
 )
 from gossipd.script.processes.ranks import Ranks, current_ranks
-from gossipd.script.protocol import (
-    ChannelClosed,
-    Refused,
-)
+from gossipd.script.protocol import ONLY_EVALUATED, ChannelClosed, Refused
 from gossipd.script.runs.connecting import connect_in_first_process, connect_to_learner
 from gossipd.script.runs.finding import RunRequest, check_run_name
 from gossipd.script.runs.first_model import check_first_model
@@ -321,6 +318,8 @@ class _Script:
 
     def check_first_model(self, peer: Peer) -> None:
         """Warn if the script has got an old model where it may expect a new one."""
+        if peer.reason.startswith(ONLY_EVALUATED) and not self.request.was_finished:
+            return  # it has just scored the model, as the leader has asked
         modules = self.trained.modules
         check_first_model(
             modules[0] if modules else self.trained.declared.model,

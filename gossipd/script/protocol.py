@@ -91,6 +91,8 @@ MAX_LINE_BYTES = 64 << 20
 MAX_SEGMENTS = 8  # the most file descriptors that one read accepts
 
 Message = dict[str, Any]
+# How the reason in `finish` begins if the run has no rounds (gossipd run --evaluate).
+ONLY_EVALUATED = "this run only evaluates its parent's model, and takes no step"
 
 
 class NotRunning(Exception):

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from gossipd.script.protocol import ONLY_EVALUATED
 from gossipd.script.terminal import say
 
 if TYPE_CHECKING:
@@ -63,6 +64,8 @@ def tell_run_length(
     Here `wanted_steps` is 0 for a trainer without an end. `remedy` tells the user how to get more
     steps, and has `{}` in place of their number.
     """
+    if peer.reason.startswith(ONLY_EVALUATED):  # the script has said so
+        return
     if peer.finished:
         say("the run has ended already: this trainer takes its final model, and does not train")
         return

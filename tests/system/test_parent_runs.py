@@ -40,7 +40,10 @@ def test_a_run_trains_on_from_the_last_or_the_best_model_also_at_a_newcomer(desk
 
     # Without steps, each owner scores the model on its own data. Carol has to fetch it.
     (desk.folder / "bob" / "data.txt").write_text("3.5")
-    desk.run("--from", "1", "--best", "--evaluate")
+    output = desk.run("--from", "1", "--best", "--evaluate")
+    assert "only evaluates" in output
+    assert "no step was taken" not in output
+    assert "who took part" not in output
     scored = desk.until_finished(4, "alice", "bob")
     assert (scored["round"], scored["is_complete"]) == (0, True)
     assert by_owner(scored, "metrics") == {
@@ -48,6 +51,7 @@ def test_a_run_trains_on_from_the_last_or_the_best_model_also_at_a_newcomer(desk
         "bob": {"loss": 1.0, "w": 2.5},
         "carol": {"loss": 0.0, "w": 2.5},
     }
+    assert "--fresh" in desk.run("--from", "1", "--best", "--evaluate")  # it scores nothing anew
 
 
 def test_an_owner_that_has_not_scored_the_model_is_missing(desk):

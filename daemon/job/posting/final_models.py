@@ -260,7 +260,7 @@ class FinalModels:
 
     def participation(self) -> str:
         """Build the sentence that says in how many rounds a partner has used each member's update;
-        '' if no other member could take part.
+        '' if there was no round, or no other member could take part.
 
         The numbers are those of the run's record, which `gossipctl job runs` shows. A member that
         is not in the record is listed by its own report.
@@ -271,7 +271,7 @@ class FinalModels:
         owners = [] if outcome is None else outcome.owners
         reports = self.rounds_by_member()
         recorded = {owner.peer for owner in owners}
-        if len(recorded | reports.keys()) < 2:
+        if len(recorded | reports.keys()) < 2 or not rounds:
             return ""
         # If the run went on without the others, the record counts this peer's rounds alone too.
         me = local.overlay.my_id

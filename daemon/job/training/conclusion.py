@@ -32,13 +32,13 @@ from daemon.job.training.ending import Ending
 from daemon.job.training.retention import trim_earlier_runs
 from daemon.job_commands import text_with_job
 from gossipd.messages import Message
+from gossipd.script.protocol import ONLY_EVALUATED
 from learner.protocol.messages import (
     ScriptTold,
     TellScript,
 )
 
 TAKEN = "the model is that of peers that have ended separately, with more training"
-ONLY_EVALUATED = "this run only evaluates its parent's model, and takes no step"
 NOT_SAVED = "the daemon could not save this run's final model, so save it in your script"
 LAST_COMPLETE = (
     "the model of round {round}, when an owner had just stopped, may be better:"

@@ -92,6 +92,8 @@ class RunRequest:
         """
         self.welcome: Welcome | None = None
         """The last welcome that the script has got."""
+        self.was_finished = False
+        """Whether the run had ended when the script asked for it."""
         self.socket = str(target.socket_path)
         self._target = target
         self._name = name
@@ -149,6 +151,7 @@ class RunRequest:
     def on_attached(self, location: Location) -> None:
         """Remember the location: if the script has to attach again, it stays in this experiment."""
         self._experiment = location.experiment
+        self.was_finished = location.is_finished
         _history.attached.add(location.run)
         if not self._is_plain:
             self._declared.experiments[self.socket] = location.experiment
