@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING
 
 from cli.confirmation import Confirmation, add_shown_flag
 from cli.control.command import Arguments, Commands, present
+from cli.control.run_names import find_run, listed_runs
 from cli.control.sending import confirm
 from daemon.job_commands import text_with_job
 from gossipd.client import REFUSED, ControlError, Target, call
 from gossipd.printable import printable
+from gossipd.run_words import is_id
 
 if TYPE_CHECKING:
     from gossipd.api.scripts import OwnError, ScriptErrors
@@ -47,7 +49,8 @@ def _errors(target: Target, arguments: Arguments) -> None:
     if arguments.send in (None, "never"):
         if own is not None:
             _confirmation(target, own).note_shown()
-        present(lambda: answer, partial(_view, target.job), arguments)
+        names = {} if arguments.json else _run_names(target, answer)
+        present(lambda: answer, partial(_view, target.job, names), arguments)
         return
     if own is None:
         raise ControlError(REFUSED, NOTHING_TO_SEND)
@@ -71,15 +74,31 @@ def _confirmation(target: Target, own: OwnError) -> Confirmation:
     )
 
 
-def _view(chosen_job: str, answer: ScriptErrors) -> str:
+def _run_names(target: Target, answer: ScriptErrors) -> dict[str, str]:
+    """Name the errors' runs as `gossipctl job runs` does, by their ids."""
+    ids = [error["run"] for error in [*answer["received"], answer["own"]] if error]
+    runs = listed_runs(target) if ids else []
+    names = {}
+    for run_id in ids:
+        run = find_run(runs, run_id) if is_id(run_id) else None
+        if run is not None and run.get("row"):
+            names[run_id] = f"run {run['row']}"
+        elif run is not None and run["is_current"]:
+            names[run_id] = "the current run"
+        else:
+            names[run_id] = f"run {printable(run_id)}"
+    return names
+
+
+def _view(chosen_job: str, names: dict[str, str], answer: ScriptErrors) -> str:
     parts = [
-        "\n".join([f"{error['name']}, in run {error['run']}:", *_indented(error["lines"])])
+        "\n".join([f"{error['name']}, in {names[error['run']]}:", *_indented(error["lines"])])
         for error in answer["received"]
     ]
     if own := answer["own"]:
         how = text_with_job("gossipctl job errors --send", chosen_job)
         note = f"{own['leader']} has it" if own["is_sent"] else f"to show it to the leader: {how}"
-        lines = [f"this peer, in run {own['run']}:", *_indented(own["lines"]), note]
+        lines = [f"this peer, in {names[own['run']]}:", *_indented(own["lines"]), note]
         parts.append("\n".join(lines))
     later = [text_with_job(LATER_ONES, chosen_job)] if answer["sends_later_ones"] else []
     return "\n\n".join([*(parts or [NO_ERRORS]), *later])

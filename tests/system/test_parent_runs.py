@@ -25,6 +25,7 @@ def test_a_run_trains_on_from_the_last_or_the_best_model_also_at_a_newcomer(desk
 
     output = desk.run("--from", "1", "--set", "lr=0.25")
     assert "its parent was trained with lr=0.125, and this run has lr=0.25" in output
+    assert "replaced by the last model of run 1\n" in output
     assert desk.until_finished(2, "alice", "bob")["metrics"]["w"] == 15.0
     assert "no step was taken" in desk.run("--from", "1", "--set", "lr=0.25")
 

@@ -36,7 +36,9 @@ def test_an_error_leaves_only_as_its_owner_allows_and_only_for_the_leader(desk):
     desk.ctl("bob", "job", "errors")
     desk.ctl("bob", "job", "errors", "--send", "--yes")
     wait_until(lambda: last_lines(alice), LIMIT_S, "the error")
-    assert "in target_in" in desk.ctl("alice", "job", "errors")
+    shown = desk.ctl("alice", "job", "errors")
+    assert shown.startswith("bob, in the current run:")
+    assert "in target_in" in shown
     assert not fail_with("Cem")["is_sent"]
 
     bob.call("script.send_error", shown=fail_with("Dora")["shown"], later=True)

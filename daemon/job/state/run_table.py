@@ -266,6 +266,14 @@ def row_of(rows: list[Row], version: str) -> Row | None:
     return next((row for row in rows if version in row.versions), None)
 
 
+def number_or_id(store: Readable, version: str) -> str:
+    """Name a version's run for this peer's owner: by its number, or by its id if it has no row."""
+    for number, row in enumerate(read_rows(store), start=1):
+        if version in row.versions:
+            return str(number)
+    return version
+
+
 def last_row_like(rows: list[Row], job: Job) -> Row | None:
     """Find the newest row whose [experiment] equals the job's."""
     identity = identity_of(job.experiment)

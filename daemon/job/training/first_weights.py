@@ -34,6 +34,7 @@ from daemon.job.life import Activity, State
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
+from daemon.job.state.run_table import number_or_id
 from learner.job.settings import Job
 from learner.protocol.messages import HashModel, ModelHashed, ScriptTold, TellScript
 from overlay.wire.entries import State as MemberState
@@ -172,12 +173,13 @@ class FirstWeights:
     async def on_continued(self, run: str, model: str) -> None:
         """Tell the script and the status that the learner has a `model` of an earlier run."""
         experiment = self._job.experiment
+        name = number_or_id(self._local.run_table, run)
         if run == experiment.parent:
             which = "best" if experiment.parent_best else "last"
-            await self.on_replaced(f"the {which} model of run {run}")
+            await self.on_replaced(f"the {which} model of run {name}")
         else:
             await self.on_replaced(
-                f"{model} of run {run}. To start anew, submit the job with --fresh"
+                f"{model} of run {name}. To start anew, submit the job with --fresh"
             )
 
     async def on_replaced(self, by: str) -> None:
