@@ -44,7 +44,9 @@ def run_table(runs: Sequence[DescribedRun]) -> str:
     oldest must come first. `row` is None for a current run that has not trained at this peer yet.
     """
     begun = [run for run in runs if run["row"] is not None]
-    parts = [_table(begun), "\n".join(_notes(begun))] if begun else ["no run has trained here yet"]
+    parts = (
+        [_table(begun), "\n".join(_notes(begun))] if begun else ["no script has trained here yet"]
+    )
     for run in runs:
         if run["row"] is None:
             name = f" {run['name']!r}" if run["name"] else ""

@@ -38,7 +38,7 @@ from daemon.job_commands import with_job
 from daemon.node import Node
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd.system import shell
-from learner.job.reasons import NO_BASE, TIME_SLICE
+from learner.job.reasons import NO_BASE, NO_OFFER, TIME_SLICE
 
 # The subjects of the doctor's findings that are shown as the headline even while training goes on.
 SERIOUS = ("data", "clock", "disk", "database", "certificate", "versions", "other jobs", "base")
@@ -56,6 +56,9 @@ AWAITED = Remedy(
 )
 NO_JOB = Message(
     "There is no job yet.", Remedy("Give the network one: gossipctl job submit job.toml.", page="")
+)
+AWAITS_LEADER = Message(
+    NO_JOB.text, Remedy("The leader's first gossipd run starts this peer's script.", page="")
 )
 UNREADABLE_JOB = Message(
     "This peer cannot read the network's job.",
@@ -262,7 +265,7 @@ def _before_training(job: LocalJob) -> Headline:
     if progress.state is State.IDLE and job.board.posted is None:
         if job.local.events.since(0, prefix=UNREADABLE):
             return Headline("attention", UNREADABLE_JOB)
-        return Headline("quiet", NO_JOB)
+        return Headline("quiet", AWAITS_LEADER if job.config.learner.script else NO_JOB)
     if progress.state is State.STARTING:
         if progress.start.features is not None:
             text = (
@@ -325,5 +328,7 @@ def _interrupted(job: LocalJob) -> Headline:
         return Headline("quiet", Message(f"{_subject(job)} is about to go on."))
     if progress.status.reason_code == TIME_SLICE:
         return Headline("quiet", AWAITS_TIME_SLICE)
+    if progress.status.reason_code == NO_OFFER:  # only the leader can change that
+        return Headline("quiet", as_sentences(progress.reason))
     stopped = f"{_subject(job)} is stopped at this"
     return Headline("quiet", Message(f"{stopped} peer.", START, page=f"{stopped} site."))

@@ -190,7 +190,11 @@ class LocalJob:
         self.code_check = CodeCheck(local, self.notices, self.board)
         self.script_errors = ScriptErrors(local, self.notices, self.board, self.script)
         self.script_waits = ScriptWaits(
-            local, self.notices, self.board, is_stopped=lambda: self._supervisor.is_stopped
+            local,
+            self.notices,
+            self.board,
+            self.script_errors,
+            is_stopped=lambda: self._supervisor.is_stopped,
         )
         self.run_finder = RunFinder(
             local,

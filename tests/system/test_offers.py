@@ -177,7 +177,10 @@ def test_a_torch_script_with_loader_workers_and_a_saved_model_runs_confined(desk
 
 def test_a_missing_package_is_named_and_an_owner_without_an_offer_says_so(desk, monkeypatch):
     desk.start("bob", "{offer}")
+    assert "The leader's first gossipd run starts" in desk.ctl("bob", "status")
     desk.submit(training=ALONE)
+    desk.until_status("bob", "the leader has offered none")
+    assert "the leader has offered none" in desk.ctl("bob", "status").splitlines()[0]
     desk.run()
     desk.until_status("bob", "the leader has offered none")
 
@@ -189,6 +192,7 @@ def test_a_missing_package_is_named_and_an_owner_without_an_offer_says_so(desk, 
     desk.run("--offer")
     assert "It imports numpy, only_at_alice. gossipd installs nothing" in desk.approve("bob")
     desk.until_status("bob", "install the package only_at_alice")
+    assert desk.peers["bob"].call("train.start")["state"] != "failed"
 
 
 def test_a_text_leaves_no_process_and_no_module_to_the_next(desk):

@@ -52,3 +52,24 @@ def test_an_error_leaves_only_as_its_owner_allows_and_only_for_the_leader(desk):
     assert last_lines(carol) == []
     assert not any(b"Dora" in file.read_bytes() for file in carol.data_dir.glob("state.db*"))
     assert "why the script has failed" in desk.ctl("bob", "privacy", "sent")
+
+
+def test_a_waiting_leader_reads_that_the_error_has_come(desk):
+    def leader_reads(text):
+        wait_until(lambda: text in desk.queue()[0]["reason"], LIMIT_S, text)
+
+    desk.give_script("bob")
+    bob = desk.start("bob", "train.py")
+    (desk.folder / "bob" / "data.txt").write_text("no number")
+    desk.submit()
+    desk.run("--queue")
+    wait_until(lambda: desk.peers["alice"].call("job.show")["version"] == 2, LIMIT_S, "the run")
+    run = desk.peers["alice"].call("job.show")["run"]
+
+    def own_error():
+        return bob.call("script.errors")["own"] or {}
+
+    wait_until(lambda: own_error().get("run") == run, LIMIT_S, "the error")
+    leader_reads("gossipctl job errors --send")
+    bob.call("script.send_error", shown=own_error()["shown"])
+    leader_reads("its owner has sent the error")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Annotated, Any, cast
 
+import trio
+
 from daemon.advice.delays import hold_up, time_to_json, waiting_to_json
 from daemon.api.job.repeating import sites_fingerprint
 from daemon.control.declaring import Audit, method
@@ -40,6 +42,7 @@ from learner.protocol.messages import Judged
 # The upper bounds of `limit` and `points` in metrics.get.
 MAX_HISTORY = 10_000
 MAX_POINTS = 1000
+RESTART_S = 2.0  # how long train.start waits for the old learner to end; a guess
 
 
 @method("train.status", read_only=True)
@@ -164,7 +167,12 @@ def influence(judged: Judged | None) -> Influence | None:
 async def start(node: Node, job: LocalJob, /) -> TrainingState:
     """Start the learner again after train.stop, or after job.leave for the first job."""
     _needs_learner(job)
+    before = job.local.progress.state
     await node.catalogue.resume(job)
+    if before in (State.FAILED, State.STOPPED):  # that state would read as this start's result
+        with trio.move_on_after(RESTART_S):
+            while job.local.progress.state is before:
+                await job.local.news()
     return {"state": job.local.progress.state}
 
 

@@ -253,7 +253,7 @@ class JobBoard:
         if self.is_restored:
             return f"{RESTORED}, so {posted.job.name} needs your approval"
         if self.has_unread_offer(posted):
-            return f"the job {posted.job.name} offers a script that would run on this machine"
+            return "the leader offers a script that would run on this machine"
         if posted.run == self.approval.run:
             return ""
         if weakened := self._weakening_by(posted.job):

@@ -84,6 +84,10 @@ class ScriptErrors:
         self._notices.publish(ERROR, SealedError(self.leader, error.run, sealed), at_once=True)
         self.sent = error
 
+    def has_received(self, peer: str, run: str) -> bool:
+        """Whether a member has sent this peer an error of a run."""
+        return any(notice.run == run for notice in self._received.errors.get(peer, ()))
+
     def received(self, key: Ed25519PrivateKey) -> list[tuple[str, ScriptError]]:
         """Decrypt the received errors with this peer's key. Each comes with its sender's id."""
         errors = []

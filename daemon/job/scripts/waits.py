@@ -12,6 +12,7 @@ from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.left_out import with_coming_script
 from daemon.job.posting.notices import Notices
+from daemon.job.scripts.errors import ScriptErrors
 from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
 from daemon.job.state.topics import REASON, SCRIPT, STARTING
 from learner.job import reasons
@@ -20,7 +21,8 @@ from overlay.wire.entries import State as MemberState
 # What the owner of another member can do, by that member's reason code.
 REMEDIES = {
     reasons.NO_SCRIPT: (
-        "its owner starts it with gossipd run SCRIPT, or finds a crash under --train in script.log"
+        "under --train it starts by itself, and script.log shows a crash; otherwise its owner"
+        " starts it with gossipd run SCRIPT"
     ),
     reasons.FAILED: (
         "its owner reads why with gossipctl status, then types: gossipctl train start. It can show"
@@ -32,6 +34,7 @@ REMEDIES = {
     reasons.APPROVAL: "its owner types: gossipctl job approve",
 }
 HAS_FAILED = "its script or its learner has failed"
+HAS_SENT_ERROR = "its owner has sent the error; read it with: gossipctl job errors"
 ASK_THERE = "its owner sees more with: gossipctl status"
 START_AGAIN = "its owner starts it again with gossipd run SCRIPT, or gossipd start"
 TAKE_OVER = (
@@ -46,12 +49,19 @@ class ScriptWaits:
     """Explains the waits of one job's scripts."""
 
     def __init__(
-        self, local: LocalPeer, notices: Notices, board: JobBoard, *, is_stopped: Callable[[], bool]
+        self,
+        local: LocalPeer,
+        notices: Notices,
+        board: JobBoard,
+        errors: ScriptErrors,
+        *,
+        is_stopped: Callable[[], bool],
     ) -> None:
         """`is_stopped` returns whether this peer's owner has stopped training."""
         self._local = local
         self._notices = notices
         self._board = board
+        self._errors = errors
         self._is_stopped = is_stopped
 
     def now(self) -> str:
@@ -170,4 +180,7 @@ class ScriptWaits:
             self._notices, local.progress.run
         ):
             reason = reasons.SCRIPT_STARTS
-        return f"{reasons.about(name, reason)}; {REMEDIES.get(code, ASK_THERE)}"
+        remedy = REMEDIES.get(code, ASK_THERE)
+        if code == reasons.FAILED and self._errors.has_received(peer, local.progress.run):
+            remedy = HAS_SENT_ERROR
+        return f"{reasons.about(name, reason)}; {remedy}"
