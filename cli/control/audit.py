@@ -43,6 +43,17 @@ WORDS = {
     "average.fetch": "asked for the last mean of a key",
     "average.given": "gave a kept mean to a member",
     "train.allow": "allowed code",
+    "model.show": "chose whether members see this site's scores",
+    "queue.add": "queued an experiment",
+    "queue.cancel": "cancelled a queued experiment",
+    "script.expect": "started a script",
+    "script.prepare": "chose an experiment's offer or parent",
+    "script.record_code": "a script attached to the run",
+    "script.fetch_model": "a script asked for a missed model",
+    "script.allow_keys": "let possible credentials go to all members",
+    "script.errors": "read the errors of scripts",
+    "script.send_error": "sent the leader a script's error",
+    "script.keep_errors": "stopped sending errors unread",
 }
 
 

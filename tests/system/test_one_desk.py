@@ -95,6 +95,11 @@ def test_the_leader_offers_queues_continues_and_scores(desk):
     assert [at_bob[run["run"]] for run in runs] == [original] * 3 + [edit, original]
     assert set(texts_run_by(desk, "carol").values()) == {original}
     assert continued["run"] not in texts_run_by(desk, "carol")
+    offers = [
+        use["details"].get("offered_to_members") for use in audited(desk, "alice", "data.used")
+    ]
+    assert list(filter(None, offers)) == [original] * 3 + [edit, original]
+    assert "a script attached to the run" in desk.ctl("bob", "audit")
     assert len(audited(desk, "bob", "job.approve")) == 3
     assert len(audited(desk, "carol", "job.approve")) == 2
     assert len(audited(desk, "alice", "queue.add")) == 5

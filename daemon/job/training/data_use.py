@@ -48,6 +48,8 @@ async def record_use(local: LocalPeer, board: JobBoard, config: Config, posted: 
             del details["setting"]
             details["approval"] = "of the offered script"
             details["approved_run"] = board.approval.script_run
+    elif posted.run == board.own_run and job.experiment.script:
+        details["offered_to_members"] = job.experiment.script
     # A job may ask for a lower threshold for small cells, which the owner approves separately.
     if requested_threshold := asked_threshold(job):
         is_lowered = board.approval.lowered_for == posted.run
