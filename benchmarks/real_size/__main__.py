@@ -11,7 +11,7 @@ daemons  two owners, or --owners, with real daemons, the automatic plan and step
          first exchanges of a run of 10,000 steps. Sleep stands in for the GPU. Needs root, `ip`
          and `tc`
 life     the peaks of two owners' memory in a whole run: its start, checkpoints, the best model,
-         exports, a kill and a return, and its end. Only with --only; needs the same
+         exports, a kill and a return, and its end. Only with --only; needs Linux
 
 The first two parts have the middle size. The daemons' bounds are for two owners: those on CPU time
 for 25 million weights, and that on the time in steps for the largest size. It needs a core for each
@@ -121,12 +121,12 @@ def report_daemons(sizes: list[int], *, owners: int, mbit: float, exchanges: int
     ]
 
 
-def report_life(sizes: list[int], *, mbit: float) -> list[bool]:
+def report_life(sizes: list[int]) -> list[bool]:
     """Print the peak of each phase, for each size."""
     verdicts = []
     peaks_mb = []
     for weights in sizes:
-        run = life.measure(weights, mbit=mbit)
+        run = life.measure(weights)
         print(
             f"{weights / 1e6:g} million: {'one' if run.has_one_model else 'NOT ONE'} final model;"
             f" {run.disk_mb:.0f} MB of stored files at most"
@@ -175,7 +175,7 @@ def main(argv: list[str] | None = None) -> int:
             sizes, owners=given.owners, mbit=given.mbit, exchanges=given.exchanges
         )
     if LIFE in given.only:
-        verdicts += report_life(sizes, mbit=given.mbit)
+        verdicts += report_life(sizes)
     return 0 if all(verdicts) else 1
 
 

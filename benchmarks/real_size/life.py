@@ -1,7 +1,7 @@
 """Takes two owners through a whole run, and measures their memory in each of its phases.
 
-The run has the automatic plan. The owners begin with different weights, choose a best model, and
-export the model while they train. Then one owner's daemon and script are killed, and come back.
+The run has a fixed plan that streams. The owners begin with different weights, choose a best model,
+and export the model while they train. Then one owner's daemon and script are killed, and come back.
 
 Memory counts if the system cannot drop it: the private memory of each process, and their shared
 segments. Cached files do not count, even while they are mapped.
@@ -19,10 +19,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.helpers.namespaces import Host
 from benchmarks.helpers.processes import children
 from benchmarks.helpers.round_costs import LIMIT_S, field_mb, memory_mb
-from benchmarks.real_lines.lines import open_lines
 from cli.local.daemons import PeerFailed, end_process, local_peer, wait_until
 from gossipd.client import call
 
@@ -31,7 +29,7 @@ ROUNDS = 20
 CHECKPOINT_EVERY = 6
 SAMPLE_S = 0.05
 POLL_S = 0.5
-PORT = 7000  # each owner has a network namespace, and comes back at the same address
+PLAN = {"bits": 3, "rounds": 2, "fragments": 8}
 
 Parts = dict[str, float]  # MB, by process and for the shared segments
 
@@ -48,11 +46,9 @@ class Life:
 class _Owner:
     """A daemon and its script, which end with `stack`."""
 
-    def __init__(
-        self, stack: ExitStack, host: Host, folder: Path, number: int, *, ticket: str = ""
-    ) -> None:
-        flags = ["--listen", f"{host.address}:{PORT}", *(["--join", ticket] if ticket else [])]
-        prefix = [*host.prefix, "env", "GOSSIPD_OVERLAY_MAP_PORT=false"]
+    def __init__(self, stack: ExitStack, folder: Path, number: int, *, ticket: str = "") -> None:
+        flags = ["--join", ticket] if ticket else []
+        prefix = ["env", "GOSSIPD_OVERLAY_MAP_PORT=false"]
         name = f"owner{number}"
         self.peer = stack.enter_context(local_peer(name, folder / name, flags, prefix=prefix))
         self.script: subprocess.Popen[bytes] | None = None
@@ -132,15 +128,15 @@ class _Peaks:
         self.disk_mb = max(self.disk_mb, owner.disk_mb())
 
 
-def measure(weights: int, *, mbit: float) -> Life:
-    """Raises NoNamespaces, PeerFailed, TimeoutError."""
+def measure(weights: int) -> Life:
+    """Raises PeerFailed, TimeoutError."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="gossipd-")))
-        hosts, _ = stack.enter_context(open_lines([mbit] * 2))
-        first = _Owner(stack, hosts[0], folder, 0)
-        owners = [first, _Owner(stack, hosts[1], folder, 1, ticket=first.peer.ticket)]
+        first = _Owner(stack, folder, 0)
+        owners = [first, _Owner(stack, folder, 1, ticket=first.peer.ticket)]
         training = {"min_peers": 2, "rounds": ROUNDS, "checkpoint_every": CHECKPOINT_EVERY}
-        first.peer.call("job.submit", job={"model": {"name": "script"}, "training": training})
+        job = {"model": {"name": "script"}, "algorithm": "scaffold", "plan": PLAN}
+        first.peer.call("job.submit", job=job | {"training": training})
         peaks = _Peaks(owners)
 
         def run_phase(name: str, is_over: Callable[[], bool]) -> None:
@@ -170,7 +166,7 @@ def measure(weights: int, *, mbit: float) -> Life:
         run_phase("export", export)
         run_phase("training", lambda: has_reached(CHECKPOINT_EVERY + 4))
         owners[1].kill()
-        owners[1] = _Owner(stack, hosts[1], folder, 1)
+        owners[1] = _Owner(stack, folder, 1)
         owners[1].start_script(weights)
         run_phase("return", lambda: has_reached(ROUNDS - 4))
         run_phase("end", has_ended)

@@ -16,7 +16,7 @@ from torch import nn
 
 import gossipd
 
-LAYERS = 40
+LAYERS = 32
 BATCH = 8
 RECORDS = 16  # that are held out; fewer than ten would not choose a best model
 STEP_S = 0.1

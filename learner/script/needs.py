@@ -24,6 +24,10 @@ OTHER_FILES_BYTES = 16
 CHECKPOINTS = 3  # two are kept while the next one is written
 
 LESS_MEMORY = "Freeze layers, train adapters (LoRA), or use a machine with more memory"
+KEEP_STREAMING = (
+    "An automatic plan may choose whole models; a job with plan.bits and plan.fragments streams"
+    " on any line (gossipd manual bandwidth)"
+)
 MORE_DISK = "Free some space (gossipctl model list), or start gossipd with another --data-dir"
 
 
@@ -115,6 +119,8 @@ def describe_needs(weights: int, costs: Costs, room: Room, *, may_stream: bool) 
             f". WARNING: only {data_size(room.free_memory)} of memory are free, so the system may"
             f" end the run. {LESS_MEMORY}"
         )
+    elif most_bytes > room.free_memory:
+        text += f". Only {data_size(room.free_memory)} of memory are free. {KEEP_STREAMING}"
     if disk_bytes > room.free_disk:
         text += (
             f". WARNING: only {data_size(room.free_disk)} of disk are free, so checkpoints may"

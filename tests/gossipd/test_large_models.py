@@ -110,6 +110,8 @@ def test_the_needs_come_with_a_warning_if_less_is_free():
     assert "streaming" not in text
     assert "only 15.0 GB of memory are free" in text
     assert "only 20.0 GB of disk are free" in text
+    only_streamed = replace(AMPLE, free_memory=CORRECTED.streamed * BILLION)
+    assert "plan.fragments" in describe_needs(BILLION, CORRECTED, only_streamed, may_stream=True)
 
 
 def test_a_refused_script_keeps_its_model_and_may_come_again(learner, training, monkeypatch, capfd):
