@@ -157,9 +157,7 @@ class AttachedScript:
         if self._model.has_weights or weights < needs.MIN_WEIGHTS:
             return ""
         welcome = make_welcome(job, hello, part=self._part, needs_weights=True)
-        costs = needs.CORRECTED if welcome.corrects_gradients else needs.AVERAGED
-        if not job.training.rounds:
-            costs = needs.UNTRAINED
+        costs = needs.costs_of(job, corrects_gradients=welcome.corrects_gradients)
         room = needs.Room.at(self._run)
         if reason := needs.why_no_room(weights, costs, room):
             raise LearnerError("script", reason)

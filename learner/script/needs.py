@@ -17,6 +17,8 @@ from gossipd.messages import NO_MESSAGE, Message
 from gossipd.quantities import data_size
 from gossipd.script.transport.segments import BYTES_PER_VALUE
 from gossipd.system import machine
+from learner.job.algorithms import SCAFFOLD
+from learner.job.settings import Job
 
 MIN_WEIGHTS = 30_000_000  # a smaller model needs less than a gigabyte, which is not worth a line
 # Of disk, in bytes a weight: the best model, one candidate, and a download of the joint state.
@@ -44,8 +46,18 @@ class Costs:
 # Whatever its plan, `scaffold` writes the lookahead and the correction, 2 bytes each. It also has
 # the remainder and the last tracker, or else the start and the momentum, 4 and 2 bytes.
 CORRECTED = Costs(streamed=26, not_streamed=34, least_in_learner=10, checkpoint=14)
+UNCORRECTED = Costs(streamed=20, not_streamed=20, least_in_learner=0, checkpoint=14)
 AVERAGED = Costs(streamed=14, not_streamed=16, least_in_learner=0, checkpoint=8)
 UNTRAINED = Costs(streamed=4, not_streamed=4, least_in_learner=0, checkpoint=4)
+
+
+def costs_of(job: Job, *, corrects_gradients: bool) -> Costs:
+    """A script may be unable to correct its gradients, although the job has `scaffold`."""
+    if not job.training.rounds:
+        return UNTRAINED
+    if job.algorithm.name != SCAFFOLD:
+        return AVERAGED
+    return CORRECTED if corrects_gradients else UNCORRECTED
 
 
 @dataclass(frozen=True, slots=True)
