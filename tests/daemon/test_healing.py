@@ -104,18 +104,18 @@ async def befall(start, owners, event, lasts_s):
         start.cut_off()
 
 
+# An event, its duration, and what the owner downloads after it.
+ABSENCES = [
+    ("join", 0.0, ["model", "state"]),
+    ("restart", 20.0, ["model", "state"]),
+    *((event, 9.0, []) for event in ("pause", "sleep", "cut")),
+    ("hang", 15.0, []),
+    *((event, 45.0, ["state"]) for event in ("pause", "hang", "cut")),
+]
+
+
 @pytest.mark.gate
-@pytest.mark.parametrize(
-    ("event", "lasts_s", "fetched"),
-    [
-        ("join", 0.0, ["model", "state"]),
-        ("restart", 20.0, ["model", "state"]),
-        *((event, 9.0, []) for event in ("pause", "sleep", "cut")),
-        ("hang", 15.0, []),
-        *((event, 45.0, ["state"]) for event in ("pause", "hang", "cut")),
-    ],
-    ids=str,
-)
+@pytest.mark.parametrize(("event", "lasts_s", "fetched"), ABSENCES, ids=str)
 async def test_only_a_new_or_long_absent_owner_downloads(peers, event, lasts_s, fetched):
     network = Network(lines_of("abcd"), rounds=60, training={"min_peers": 2})
     owners = network.owners

@@ -10,6 +10,7 @@ import trio
 from tests.daemon import streaming_script, test_plans
 from tests.daemon.streaming_script import BOUND
 from tests.daemon.test_healing import (
+    ABSENCES,
     befall,
     downloads,
     end,
@@ -248,18 +249,7 @@ async def test_all_wait_with_compression_while_one_script_cannot_stream(peers, m
         assert streams(first)[-1] == 40
 
 
-@pytest.mark.parametrize(
-    ("event", "lasts_s", "fetched"),
-    [
-        ("join", 0.0, ["model", "state"]),
-        ("restart", 20.0, ["model", "state"]),
-        *((event, 9.0, []) for event in ("pause", "sleep", "cut", "hang")),
-        ("flap", 20.0, []),
-        ("hang", 15.0, ["state"]),  # more than 8 turns, which are shorter than waiting ones
-        *((event, 45.0, ["state"]) for event in ("pause", "hang", "cut")),
-    ],
-    ids=str,
-)
+@pytest.mark.parametrize(("event", "lasts_s", "fetched"), [*ABSENCES, ("flap", 20.0, [])], ids=str)
 async def test_only_a_new_or_long_absent_owner_downloads(peers, event, lasts_s, fetched):
     network = Network(lines_of("abcd"), rounds=30 + int(lasts_s), training={"min_peers": 2})
     owners = network.owners
