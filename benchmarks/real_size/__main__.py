@@ -1,11 +1,13 @@
 """Measure a compressed exchange at unscaled sizes.
 
-    python -m benchmarks.real_size [--only learner codecs daemons life] [--millions 10 25 100]
+    python -m benchmarks.real_size [--only PART ...] [--millions 10 25 100]
 
 A *draw* is the CPU time in which NumPy draws a Gaussian value for each weight, in the same run.
 
 learner  encode, reduce, apply and hash with 3 bits, at one of 2, 4 and 32 owners. At one of four
          also with two threads
+threads  the share of the learner's CPU time in a script's round that is outside its worker threads,
+         for each way to exchange
 codecs   encode and decode Gaussian values, beside hivemind's 8 bits if that is installed
 daemons  two owners, or --owners, with real daemons, the automatic plan and steps of 0.1 s, in the
          first exchanges of a run of 10,000 steps. Sleep stands in for the GPU. Needs root, `ip`
@@ -13,9 +15,10 @@ daemons  two owners, or --owners, with real daemons, the automatic plan and step
 life     the peaks of two owners' memory in a whole run: its start, checkpoints, the best model,
          exports, a kill and a return, and its end. Only with --only; needs Linux
 
-The first two parts have the middle size. The daemons' bounds are for two owners: those on CPU time
-for 25 million weights, and that on the time in steps for the largest size. It needs a core for each
-owner's exchange. Exit code 1 if a bound is missed.
+`learner` and `codecs` have the middle size. `threads` has the largest, and a bound from 100 million
+weights on. The daemons' bounds are for two owners: those on CPU time for 25 million weights, and
+that on the time in steps for the largest size. It needs a core for each owner's exchange. Exit
+code 1 if a bound is missed.
 """
 
 from __future__ import annotations
@@ -27,13 +30,14 @@ from importlib.util import find_spec
 from statistics import median, median_low
 
 from benchmarks.helpers.processes import machine
-from benchmarks.real_size import arithmetic, daemons, life
+from benchmarks.real_size import arithmetic, daemons, life, threads
 from cli.local.daemons import interrupt_on_sigterm
 from learner.kernels.loading import load
 
-PARTS = ("learner", "codecs", "daemons")
+PARTS = ("learner", "threads", "codecs", "daemons")
 LIFE = "life"
 BOUNDED_WEIGHTS = 25_000_000  # in a smaller model, the costs of any process would dominate
+THREADED_WEIGHTS = 100_000_000  # in a smaller model, each message's fixed costs would dominate
 MAX_BYTES = (
     26  # of memory for each weight: 20, and the 6 that a script keeps on a GPU if it has one
 )
@@ -64,6 +68,22 @@ def report_learner(weights: int, exchanges: int) -> list[bool]:
         check("that time, beside their CPU time", serial_share, 0.8),
         check("coding at 32 owners, beside 4", cpu_s[32] / cpu_s[4], 1.3),
     ]
+
+
+def report_threads(weights: int, rounds: int) -> list[bool]:
+    """Print the CPU time of each way to exchange, and the share that the main thread has."""
+    shares = []
+    for name, way in threads.WAYS.items():
+        times = threads.measure(way, weights, rounds=rounds)
+        shares.append(times.main_thread_s / times.all_s)
+        print(
+            f"{name}: {times.all_s:.2f} CPU s a round, of which {times.main_thread_s:.2f}"
+            f" ({shares[-1]:.0%}) outside the worker threads",
+            flush=True,
+        )
+    if weights < THREADED_WEIGHTS:
+        return []
+    return [check("the largest share outside the worker threads", max(shares), 0.3)]
 
 
 def report_codecs(weights: int) -> None:
@@ -168,6 +188,8 @@ def main(argv: list[str] | None = None) -> int:
     verdicts = []
     if "learner" in given.only:
         verdicts += report_learner(median_low(sizes), given.exchanges)
+    if "threads" in given.only:
+        verdicts += report_threads(sizes[-1], given.exchanges)
     if "codecs" in given.only:
         report_codecs(median_low(sizes))
     if "daemons" in given.only:

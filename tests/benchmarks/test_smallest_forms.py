@@ -101,8 +101,8 @@ FORMS = [
         "algorithm | scaffold…own, MB | # | # | #…finished run, MB | # | # | #",
     ),
     Form(
-        "real_size --only learner codecs --millions 0.1 --exchanges 1",
-        "in draws: #…beside one: #…beside 4: #…2 bits: # draws, # bits",
+        "real_size --only learner threads codecs --millions 0.1 --exchanges 1",
+        "in draws: #…beside one: #…beside 4: #…dpsgd: # CPU s…2 bits: # draws, # bits",
     ),
     Form("links --mb 1 --pairs 1 --dials 1", "link_ready_ms: #…tls 1 in # # # #…tcp 1 out # # # #"),
     Form(
