@@ -185,6 +185,7 @@ HELPERS = (
 )
 # These have their long tests in other files.
 ELSEWHERE = {
+    "simulated_gpu": "tests/gossipd/gpu_scripts.py",
     "real_lines": "tests/benchmarks/test_real_lines.py",
     "real_tables": "tests/benchmarks/test_real_tables.py",
     "training_scripts": "tests/examples/test_ten_scripts.py",

@@ -6,7 +6,7 @@ from torch import nn
 
 import gossipd
 from benchmarks.helpers.device_counts import resnet_50
-from benchmarks.helpers.streamed_counts import count_legs
+from benchmarks.simulated_gpu import count_legs
 from gossipd.script.model.buckets import COPY_VALUES
 from learner.protocol.messages import Snapshot
 from tests.fake_gpu import NAME

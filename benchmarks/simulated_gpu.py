@@ -1,16 +1,18 @@
 """Count what streaming costs a script on a device, with ResNet-50's 161 tensors.
 
-    python -m benchmarks.helpers.streamed_counts
+    python -m benchmarks.simulated_gpu [--width N]
 
 The device is that of tests/fake_gpu.py. One turn is counted, without its first leg, which may lend
 the joint model. Bytes are those for each weight of the counted fragments, and memory is the peak
-beyond the script's own. `benchmarks.helpers.device_counts` says what a kernel is.
+beyond the script's own. `benchmarks.helpers.device_counts` says what a kernel is. A second model of
+twice the width gives the memory for each further weight. Exit code 1 if a count exceeds its bound.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
+import gc
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -25,6 +27,13 @@ from learner.echo_run import FRAGMENTS, open_echo_run
 
 LEG_STEPS = 3  # the first gets the lookahead, the second is ordinary, and the third has a sync
 CARD_COUNTS = ("waits", "bytes_to_cpu", "bytes_to_gpu", "blocking_bytes")
+BOUNDS = {
+    "kernels_per_step": 15,
+    "waits_without_sync": 0,
+    "bytes_down": 8.1,  # a weight and its mean gradient, and some buffers
+    "blocking_bytes": 0.1,
+    "memory_bytes_for_further_weights": 8,
+}
 
 
 @contextmanager
@@ -80,19 +89,32 @@ def count_legs(model: nn.Module, card: Any) -> dict[str, float]:
         "bytes_up": total["bytes_to_gpu"] / moved_weights,
         "blocking_bytes": total["blocking_bytes"] / moved_weights,
         "memory_bytes": peak_bytes / weights,
+        "weights": weights,
     }
 
 
-def main() -> None:
-    """Print the counts."""
-    parser = argparse.ArgumentParser(description="Count what streaming costs on a device.")
+def main() -> int:
+    """Print the counts. Returns the exit code."""
+    parser = argparse.ArgumentParser(
+        prog="benchmarks.simulated_gpu",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--width", type=int, default=64, help="of the first layer; less is quicker")
-    options = parser.parse_args()
+    width = parser.parse_args().width
     torch.set_num_threads(1)
     card = install_device()
-    counts = count_legs(resnet_50(options.width).to(DEVICE), card)
-    print(json.dumps({name: round(count, 2) for name, count in counts.items()}))
+    counts = count_legs(resnet_50(width).to(DEVICE), card)
+    gc.collect()  # frees the first model
+    wider = count_legs(resnet_50(2 * width).to(DEVICE), card)
+    small_bytes, large_bytes = (each["memory_bytes"] * each["weights"] for each in (counts, wider))
+    further_weights = wider["weights"] - counts["weights"]
+    counts["memory_bytes_for_further_weights"] = (large_bytes - small_bytes) / further_weights
+    for name, count in counts.items():
+        bound = f" (bound: {BOUNDS[name]})" if name in BOUNDS else ""
+        print(f"{name.replace('_', ' ')}: {round(count, 2)}{bound}")
+    return int(any(counts[name] > bound for name, bound in BOUNDS.items()))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
