@@ -12,7 +12,7 @@ from torch import distributed, nn
 
 import gossipd
 from gossipd.script.model.tensors import Tensors
-from gossipd.script.processes import common_memory
+from gossipd.script.transport import common_memory
 from gossipd.script.transport.fragments import Fragments
 
 

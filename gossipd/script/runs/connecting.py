@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 from gossipd.broker import LEARNER, connection_for, is_confined
 from gossipd.client import UNREACHABLE, ControlError, Target, call
 from gossipd.script.model.tensors import Weights, dimension
-from gossipd.script.processes.common_memory import map_in_all
 from gossipd.script.processes.preemption import refuse_if_preempted
 from gossipd.script.processes.ranks import Ranks, in_first_process
 from gossipd.script.protocol import (
@@ -28,6 +27,7 @@ from gossipd.script.runs.attached_runs import append_run
 from gossipd.script.runs.finding import RunRequest
 from gossipd.script.runs.old_daemon import OLD_DAEMON
 from gossipd.script.terminal import Waiting
+from gossipd.script.transport.common_memory import map_in_all
 from gossipd.script.transport.connection import SEE_STATUS, Attachment
 from gossipd.script.transport.handshake import Hello, TooOld, Welcome
 from gossipd.script.transport.segments import BYTES_PER_VALUE, Segments
