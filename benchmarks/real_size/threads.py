@@ -7,11 +7,13 @@ copies of the learner's own. CPU times need no free cores, so a small machine sh
 from __future__ import annotations
 
 import multiprocessing
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any
 
@@ -43,6 +45,9 @@ FRAGMENTS = 8
 DAMPING = 0.5  # what the partners announce, so that each turn is shortened
 WARM_UP_ROUNDS = 3  # they touch new memory, and lack a correction or the damping
 ENDLESS = 1000  # rounds
+# What a script imports. That takes several seconds, so all scripts are copies of one process that
+# has done it. An optimizer imports PyTorch's compiler.
+PRELOADED = [__name__, "gossipd.attaching", "torch._dynamo"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +104,17 @@ def _train(weights: int, folder: str) -> None:
         optimizer.step()
 
 
+def _start_script(weights: int, folder: str) -> BaseProcess:
+    if sys.platform == "win32":  # it cannot copy a process
+        context = multiprocessing.get_context("spawn")
+    else:
+        context = multiprocessing.get_context("forkserver")
+        context.set_forkserver_preload(PRELOADED)
+    script = context.Process(target=_train, args=(weights, folder))
+    script.start()
+    return script
+
+
 @contextmanager
 def _open_owner(way: Way, weights: int) -> Iterator[_Owner]:
     table: dict[str, Any] = {
@@ -110,8 +126,7 @@ def _open_owner(way: Way, weights: int) -> Iterator[_Owner]:
     if way.is_compressed:
         table["plan"] = {"bits": BITS, "fragments": way.fragments}
     with tempfile.TemporaryDirectory() as folder:
-        script = multiprocessing.get_context("spawn").Process(target=_train, args=(weights, folder))
-        script.start()
+        script = _start_script(weights, folder)
         owner = _Owner(way, weights)
         try:
             owner.ask(
