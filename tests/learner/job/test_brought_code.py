@@ -36,7 +36,7 @@ def test_text_without_the_file_says_who_reads_it():
 
 @pytest.mark.parametrize(
     "hidden",
-    ["\x1b[2K", "\u202e", "\u200b", "\x00", "a\rb", "\u3164", "a\ufe0f", "\U000e0100"],
+    ["\x1b[2K", "\u202e", "\u200b", "\x00", "a\rb", "\u3164", "a1\ufe0f", "\U000e0100"],
     ids=["ansi", "bidi", "zero", "nul", "cr", "filler", "selector", "ideographic selector"],
 )
 def test_owners_see_all_characters_of_the_code(hidden):
@@ -44,8 +44,14 @@ def test_owners_see_all_characters_of_the_code(hidden):
         job(f"import torch\nx = '{hidden}'\n")
 
 
-def test_code_may_have_an_emoji():
-    assert job("print('\u26a0\ufe0f')\n").model.code
+@pytest.mark.parametrize(
+    "emoji",
+    ["\u26a0\ufe0f", "1\ufe0f\u20e3", "\u00a9\ufe0f", "\u3299\ufe0f"],
+    ids=["warning", "keycap", "copyright", "ideograph"],
+)
+def test_code_may_have_an_emoji(emoji):
+    stored = job(f"print('{emoji}')\n").to_json()
+    assert emoji in job_from_json(stored, source="the store").model.code
 
 
 def test_code_has_to_be_named_and_bounded():
