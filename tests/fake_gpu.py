@@ -48,6 +48,7 @@ class Card:
     size_bytes: float = math.inf
     has_float64: bool = True
     kernels: int = 0
+    kernels_in_threads: int = 0  # of those, outside the main thread
     used_bytes: int = 0
     peak_bytes: int = 0
     bytes_to_cpu: int = 0
@@ -211,6 +212,7 @@ def _compute(op, *args, **kwargs):
     pairs = {id(one): (one, _as_cpu(one)) for one in given if _is_on_gpu(one)}
     ends_on_cpu = (args[0].device if name == "copy_" else kwargs.get("device")) == CPU
     card.kernels += 1
+    card.kernels_in_threads += threading.current_thread() is not threading.main_thread()
     card.waits += name in READS
     if name in COPIES and _is_left_to_stream(name, args, kwargs):
         (source,) = pairs.values()

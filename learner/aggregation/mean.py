@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
 from typing import Any
 
 import numpy
@@ -17,7 +18,7 @@ from torch import Tensor
 from learner.aggregation.pieces import PIECE_VALUES, Vector, map_pieces, pieces, read
 from learner.errors import LearnerError
 from learner.kernels.blocks import CHUNK_VALUES
-from learner.kernels.threads import in_threads
+from learner.kernels.threads import in_threads, one_thread
 
 # The consensus distance reads at most SAMPLED_VALUES of a model, in blocks of BLOCK_VALUES.
 SAMPLED_VALUES = 1 << 16
@@ -44,8 +45,13 @@ def exact_sum(vector: Tensor) -> float:
     """Sum a vector in float64. This works in pieces, because PyTorch would convert all values at
     once, and on the CPU, because some devices have no float64.
     """
-    sums = map_pieces(lambda part: vector[part].cpu().sum(dtype=torch.float64).item(), len(vector))
-    return float(sum(sums))
+
+    def sum_piece(part: slice) -> float:
+        return vector[part].cpu().sum(dtype=torch.float64).item()
+
+    # The worker threads must not use an accelerator.
+    with nullcontext() if vector.is_cpu else one_thread():
+        return float(sum(map_pieces(sum_piece, len(vector))))
 
 
 def norm_of(vectors: Vector, size: int, *, peers: int = 1) -> Tensor:

@@ -199,13 +199,15 @@ class ScaffoldRound(RoundWithState):
         _, momentum = self._correction_and_momentum()
         damping = step_factor_of(algorithm)
         beta = self._beta_by_peer()
+        if gradient is not None:
+            gradient = self._weights_in(gradient)
 
         def shorten_piece(place: Place, x: Tensor) -> None:
             shorten(
                 x,
                 start=start[:, place.in_message],
                 lookahead=beta * momentum[:, place.in_message].float(),
-                gradient=None if gradient is None else gradient[:, place.in_model].cpu(),
+                gradient=None if gradient is None else gradient[:, place.in_message],
                 damping=damping,
             )
 

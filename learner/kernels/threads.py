@@ -3,6 +3,8 @@
 The learner has as many threads as PyTorch. PyTorch's own threads wait busily for each other after
 each operation, which is slow beside a script that uses the same cores. So each of ours takes whole
 chunks, and runs all operations on them alone. Kernels, PyTorch and zstd release the GIL meanwhile.
+
+The work must stay on the CPU, because PyTorch's backend for Apple's GPU is not safe for threads.
 """
 
 from __future__ import annotations

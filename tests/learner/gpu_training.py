@@ -9,12 +9,14 @@ from scipy import stats
 from torch import nn
 
 from gossipd import private
+from learner.algorithms import scaffold
 from learner.data.dataset import load_job
 from learner.errors import LearnerError
 from learner.job.algorithms import ALGORITHMS
 from learner.job.forms import MixingRow
 from learner.job.reading import job_from_table
 from learner.job.settings import Algorithm, Model, Optimizer
+from learner.lab.run import torch_threads
 from learner.learner import Learner
 from learner.protocol import messages
 from learner.training import device
@@ -78,6 +80,18 @@ def test_scaffold_works_on_a_device(small_job, configure):
                 assert isinstance(mixed, messages.Mixed), mixed
         models.append(learners[0]._session._trainer.x.cpu())
     torch.testing.assert_close(*models, rtol=0, atol=1e-2)
+
+
+def test_the_worker_threads_leave_the_device_alone(configure, gpu, monkeypatch):
+    """Damping reads the gradient of a large model, and an evaluation sums its weights."""
+    monkeypatch.setattr(scaffold, "step_factor_of", lambda _: torch.tensor([[0.5]]))
+    model = {"name": "mlp", "options": {"hidden": [1100, 1100]}}
+    learner, _ = begin(configure, job_of(model=model, algorithm="scaffold"), NAME)
+    with torch_threads(2):
+        for command in (messages.RunLocal(1), messages.SaveCheckpoint(evaluates=True)):
+            reply, _ = learner.answer(command, bytearray())
+            assert not isinstance(reply, messages.Failed), reply
+    assert gpu.kernels_in_threads == 0
 
 
 @pytest.mark.parametrize("algorithm", sorted(set(ALGORITHMS) - {"consensus", "scaffold"}))
