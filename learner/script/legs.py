@@ -5,7 +5,7 @@ from __future__ import annotations
 from fractions import Fraction
 
 from gossipd.script.protocol import Message
-from learner.job.streaming import Leg
+from learner.job.streaming import Fragment, Leg
 from learner.model.vector import Layout
 from learner.script.fragments import ranges_of
 
@@ -53,9 +53,9 @@ class Legs:
         """Note that the script has written all of its weights, of which none has left."""
         self._unsent_share = Fraction(1)
 
-    def on_sent(self, leg: Leg) -> None:
+    def on_sent(self, fragment: Fragment) -> None:
         """The number of fragments may change before all of the last weights have left."""
-        self._unsent_share -= Fraction(1, leg.fragment.count)
+        self._unsent_share -= Fraction(1, fragment.count)
 
     def drop_last_weights(self) -> None:
         self._unsent_share = Fraction(0)

@@ -43,7 +43,7 @@ from learner.data.dataset import Dataset
 from learner.errors import LearnerError
 from learner.job.plans import UNPLANNED
 from learner.job.settings import Job
-from learner.job.streaming import Leg
+from learner.job.streaming import Fragment, Leg
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.protocol.scripts import ScriptTold
@@ -540,30 +540,31 @@ class ScriptTrainer:
         self.has_fragment = True
         if ends:
             self._legs.on_script_ended()
-            self._legs.on_sent(leg)
+            self._legs.on_sent(leg.fragment)
 
     def _offer_last_weights(self) -> None:
         """Offer what has not left yet of a script that has ended: in this leg, or all at once."""
         if self.leg is not None and self._legs is not None and self._legs.has_last_weights:
-            self._legs.on_sent(self.leg)
+            self._legs.on_sent(self.leg.fragment)
         elif not self._has_last_weights:
             return
         self.has_fragment = True
         self.has_gradient = False
 
-    def begin_streaming(self, *, keeps_own: bool, has_joint_buffers: bool) -> None:
-        """Call this before `x` gets the joint weights. Unless it `keeps_own`, the script loads
-        them."""
+    def begin_streaming(self, *, sent: Fragment | None, has_joint_buffers: bool) -> None:
+        """Call this before `x` gets the joint weights. If one fragment of the script's whole turn
+        was `sent`, it keeps the others. Otherwise it loads the joint weights."""
         self._legs = Legs(self.layout, has_joint_buffers=has_joint_buffers)
-        if keeps_own and self._script.has_ended:  # no script has the weights that stay behind
+        if sent is not None and self._script.has_ended:  # no script has the other fragments
             self.model.memory.sent.copy_(self.x)
             self._legs.on_script_ended()
+            self._legs.on_sent(sent)
         self._has_last_weights = False
         self._script.is_streamed = True
         self._script.changed_ranges = ()
         self._unmixed = None
         self._checked_norm = None
-        if keeps_own and self._script.hello.can_stream:
+        if sent is not None and self._script.hello.can_stream:
             self._has_correction = False
         else:
             self._script.reload_model()

@@ -203,7 +203,8 @@ def test_the_last_weights_all_arrive_although_the_next_turn_is_not_streamed(lear
 def test_the_last_weights_all_arrive_although_streaming_begins_after_them(learner, training):
     training(counting(5, last_value=100.0))
     begin(learner)
-    run_legs(learner, 2, range(4))
+    run_legs(learner, 2, range(3))
+    assert not take_leg(learner, 2, 3).has_change  # that fragment has left first
     assert joint_weights(learner) == [100] * 32
 
 

@@ -137,7 +137,7 @@ class StreamedMember:
         if not self.is_streaming:
             if isinstance(self._round, ScaffoldRound):
                 self._round.correct_steps()
-            self._share_weights(keeps_own=False, has_joint_buffers=True)
+            self._share_weights(sent=None, has_joint_buffers=True)
 
     def take_leg(self, round: int, leg: Leg) -> None:
         """Let the script take a leg, and keep the fragment that it sends."""
@@ -187,7 +187,8 @@ class StreamedMember:
             part.trainer.load(buffers=trainer.x)  # for a slice without a result
             trainer.drop_last_weights()  # they would take the missed entries back
         if not self.is_streaming:
-            self._share_weights(keeps_own=self._whole.has_turn, has_joint_buffers=False)
+            sent = layout.fragment if self._whole.has_turn else None
+            self._share_weights(sent=sent, has_joint_buffers=False)
         if isinstance(self._round, ScaffoldRound):
             self._share_momentum()
         layout = replace(layout, parts=part.cut(layout.parts))
@@ -227,9 +228,9 @@ class StreamedMember:
         # The turn's change is shortened already.
         part.end_turn(0, None if gradient is None else gradient[:, weights], may_edit=False)
 
-    def _share_weights(self, *, keeps_own: bool, has_joint_buffers: bool) -> None:
-        """Make `x` the joint weights, which the script loads unless it `keeps_own`."""
-        self._trainer.begin_streaming(keeps_own=keeps_own, has_joint_buffers=has_joint_buffers)
+    def _share_weights(self, *, sent: Fragment | None, has_joint_buffers: bool) -> None:
+        """Make `x` the joint weights, which the script loads unless it has `sent` a fragment."""
+        self._trainer.begin_streaming(sent=sent, has_joint_buffers=has_joint_buffers)
         weights = self._trainer.x[:, : self._round.weight_count]
         weights.copy_(self._round.start)
         self._round.shared = replace(self._round.shared, start=weights)
