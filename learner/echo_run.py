@@ -28,6 +28,8 @@ BITS = 3.0
 ROUNDS = 1000  # more than any measurement takes
 OWNERS = (0,)
 POLL_S = 0.01
+MAX_WAIT_S = 120.0  # for a fragment that the script has already handed over
+NO_FRAGMENT = "the script has sent no fragment after a leg's steps; its guard may suspect a loss"
 
 
 class EchoRun:
@@ -59,7 +61,10 @@ class EchoRun:
 
     def wait_for_fragment(self) -> None:
         """Return when the learner has the fragment of the last leg. Raises LearnerError."""
-        self._steps.result()
+        try:
+            self._steps.result(MAX_WAIT_S)
+        except TimeoutError:
+            raise LearnerError("script", NO_FRAGMENT) from None
 
     def exchange(self) -> None:
         """Mix that fragment, and begin the next leg. Raises LearnerError."""

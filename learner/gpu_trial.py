@@ -8,6 +8,7 @@ the report has nothing of the owner's data.
 from __future__ import annotations
 
 import gc
+import os
 import platform
 import shutil
 import tempfile
@@ -22,6 +23,7 @@ import torch
 from torch import Tensor
 
 from gossipd.private import Secret
+from gossipd.script.processes.process_peers import ALONE
 from learner import lab
 from learner.data.dataset import load_job
 from learner.errors import LearnerError
@@ -62,6 +64,7 @@ def answer(question: TryGpu) -> Checked:
     """Run the trials, and return the report. Raises LearnerError (model) if no GPU works."""
     if (device := choose(question.device)) == CPU:
         raise LearnerError("model", f"PyTorch {torch.__version__} finds no GPU that works; {CHECK}")
+    os.environ.pop(ALONE, None)  # with it, the trials' scripts would never attach
     trials: dict[str, Callable[[torch.device], str]]
     if question.is_brief:
         # A job's own code runs in a sandbox, so `gossipd gpu` asks a second time in a sandboxed

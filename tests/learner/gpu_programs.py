@@ -133,7 +133,8 @@ def command(gpu, script, monkeypatch, capsys):
     return lambda: (arguments.run(arguments), capsys.readouterr().out)
 
 
-def test_an_owner_gets_a_report_of_the_gpu(command):
+def test_an_owner_gets_a_report_of_the_gpu(command, monkeypatch):
+    monkeypatch.setenv("GOSSIPD_ALONE", "1")
     code, report = command()
     assert code == 0, report
     assert "fakegpu:0: Fake GPU" in report

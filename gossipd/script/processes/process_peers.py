@@ -21,6 +21,7 @@ from gossipd.script.processes.preemption import MARKER
 from gossipd.script.processes.ranks import end_groups
 from gossipd.script.terminal import say
 
+ALONE = "GOSSIPD_ALONE"  # the variable with which scripts train without a daemon
 INTERRUPTED = (
     "Ctrl-C has ended only this script. Any partners go on with the run, or wait if they are too"
     " few. To rejoin it, start the script again. To stop it for all, its leader types gossipctl"
@@ -46,7 +47,7 @@ _has_failed = False
 
 def is_alone() -> bool:
     """Whether the environment says that scripts train without a daemon."""
-    return os.environ.get("GOSSIPD_ALONE", "") not in ("", "0")
+    return os.environ.get(ALONE, "") not in ("", "0")
 
 
 def end_previous(socket_path: object) -> None:
