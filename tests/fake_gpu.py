@@ -53,8 +53,8 @@ class Card:
     peak_bytes: int = 0
     bytes_to_cpu: int = 0
     bytes_to_gpu: int = 0
-    blocking_bytes: int = 0  # of both, those that were pageable or on the stream of the steps
-    waits: int = 0  # how often the CPU has waited for the stream of the steps
+    blocking_bytes: int = 0  # of both, the pageable ones, and downloads that the steps wait for
+    waits: int = 0  # how often the thread of the steps has waited for the device
 
     def allocate(self, size_bytes):
         if self.used_bytes + size_bytes > self.size_bytes:
@@ -71,15 +71,18 @@ class Stream:
 
     def __init__(self, device=None):
         self.downloads = []
+        self.has_waited = False  # for the kernels that make the next download's values
 
     def wait_stream(self, other):
-        pass
+        self.has_waited = True
 
     def record_event(self):
         downloads = self.downloads
         self.downloads = []
+        thread_of_steps = threading.current_thread()
 
         def synchronize():
+            card.waits += threading.current_thread() is thread_of_steps
             while downloads:
                 downloads.pop(0)()
 
@@ -216,6 +219,8 @@ def _compute(op, *args, **kwargs):
     card.waits += name in READS
     if name in COPIES and _is_left_to_stream(name, args, kwargs):
         (source,) = pairs.values()
+        assert _thread.stream.has_waited, "a download may begin before its values are computed"
+        _thread.stream.has_waited = False
         _thread.stream.downloads.append(lambda: args[0].copy_(source[1]))
         return args[0]
 
@@ -262,7 +267,7 @@ def _is_left_to_stream(name, args, kwargs):
         card.bytes_to_gpu += source.nbytes
     is_non_blocking = kwargs.get("non_blocking") or (len(args) > 2 and args[2])
     is_locked = hasattr(host.untyped_storage(), "is_locked")
-    if is_non_blocking and is_locked and hasattr(_thread, "stream"):
+    if is_non_blocking and is_locked and is_to_cpu == hasattr(_thread, "stream"):
         return is_to_cpu
     card.waits += 1
     card.blocking_bytes += source.nbytes

@@ -119,9 +119,9 @@ def test_a_download_has_the_values_of_its_start_although_steps_go_on(gpu):
     downloads.start(named, lambda pairs: arrived.update((name, part) for part, name in pairs))
     weights += 1
     assert not arrived
+    assert gpu.waits == 0
     downloads.finish()
     assert {name: part.tolist() for name, part in arrived.items()} == dict.fromkeys("ab", [1] * 3)
-    assert gpu.waits == 0
 
 
 @pytest.mark.parametrize("rate", [0.0, 0.5])

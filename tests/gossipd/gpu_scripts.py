@@ -1,5 +1,7 @@
 """Training scripts on the fake GPU."""
 
+import threading
+
 import pytest
 import torch
 from torch import nn
@@ -8,6 +10,7 @@ import gossipd
 from benchmarks.helpers.device_counts import resnet_50
 from benchmarks.simulated_gpu import count_legs
 from gossipd.script.model.buckets import COPY_VALUES
+from gossipd.script.transport.fragments import Fragments
 from learner.protocol.messages import Snapshot
 from tests.fake_gpu import NAME
 from tests.gossipd import streamed_script
@@ -95,3 +98,17 @@ def test_only_a_sync_waits_for_the_device_and_each_value_comes_down_once(gpu):
     assert counts["kernels_per_step"] <= 7
     assert 8 <= counts["bytes_down"] < 8.5  # a weight and its mean gradient, and some buffers
     assert counts["blocking_bytes"] < 0.2  # the guard's norms
+
+
+def test_the_steps_go_on_while_a_fragment_comes_down(gpu, folder, training, monkeypatch):
+    threads = set()
+    write_values = Fragments._write_values
+
+    def note_thread(fragments, pairs):
+        threads.add(threading.current_thread().name)
+        write_values(fragments, pairs)
+
+    monkeypatch.setattr(Fragments, "_write_values", note_thread)
+    final_model(folder, training, lambda: streamed_script.train("plain", NAME))
+    assert "gossipd_0" in threads
+    assert len(threads) == 2  # the script's own thread waits only after the run's last step

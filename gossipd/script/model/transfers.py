@@ -1,8 +1,9 @@
 """Copies flat tensors between the CPU and a device, beside the script's steps.
 
 Rules kept here:
-- a copy goes through page-locked memory, on a stream of its own for each direction. So the CPU does
-  not wait for the steps that it has queued, and later steps do not wait for a download;
+- a copy goes through page-locked memory, so the CPU does not wait for the steps that it has queued;
+- a download has a stream of its own, so later steps do not wait for it. They need an upload, which
+  therefore takes their stream. Another one would reserve memory that the steps cannot reuse;
 - the device never reads or writes the segments, which the learner may change at any time;
 - a device without streams, such as Apple's GPU, copies at once.
 """
@@ -12,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     import torch
@@ -35,16 +36,7 @@ def host_memory(size: int, dtype: Any, device: torch.device) -> Tensor:
 def upload(host: Tensor, device: torch.device) -> Tensor:
     """Begin to copy a tensor from `host_memory` to the device, where later kernels wait for it. The
     caller must not change `host` again."""
-    if not _has_streams(device):
-        return host.to(device)
-    backend = _backend(device)
-    stream = _stream(device, "up")
-    with backend.device(device), backend.stream(stream):
-        flat = host.to(device, non_blocking=True)
-    steps = backend.current_stream(device)
-    steps.wait_stream(stream)
-    flat.record_stream(steps)
-    return flat
+    return host.to(device, non_blocking=_has_streams(device))
 
 
 def download(flat: Tensor) -> Callable[[], Tensor]:
@@ -56,7 +48,7 @@ def download(flat: Tensor) -> Callable[[], Tensor]:
         return lambda: copy
     host = host_memory(flat.numel(), flat.dtype, device)
     backend = _backend(device)
-    stream = _stream(device, "down")
+    stream = _download_stream(device)
     stream.wait_stream(backend.current_stream(device))
     with backend.device(device), backend.stream(stream):
         host.copy_(flat, non_blocking=True)
@@ -83,5 +75,5 @@ def _has_streams(device: torch.device) -> bool:
 
 
 @functools.cache
-def _stream(device: torch.device, direction: Literal["up", "down"]) -> Any:
+def _download_stream(device: torch.device) -> Any:
     return _backend(device).Stream(device)

@@ -161,7 +161,10 @@ class Connection:
 
         self._finish_sending()
         executor = ThreadPoolExecutor(1, thread_name_prefix="gossipd")
-        self._sending = executor.submit(work_and_send)
+        try:
+            self._sending = executor.submit(work_and_send)
+        except RuntimeError:  # Python starts no thread once the script's main thread has ended
+            work_and_send()
         executor.shutdown(wait=False)
 
     def _send(self, kind: str, fields: Message) -> None:

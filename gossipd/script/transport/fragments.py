@@ -7,7 +7,8 @@ Rules kept here:
 - a weight that the script has set to zero while its fragment was in flight stays zero;
 - a buffer keeps what it has gathered in flight, as after any overlap;
 - a leg works only on its fragment. So streaming costs a script no more than one exchange a turn;
-- each weight comes down from a device once, and the next steps need not wait for it.
+- each weight comes down from a device once. In a script of one process, the next steps do not
+  wait for it.
 """
 
 from __future__ import annotations
