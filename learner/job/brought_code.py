@@ -24,14 +24,6 @@ from learner.schema import Problem, SchemaError
 NAME = re.compile(r"[A-Za-z_][\w-]*\.py:[A-Za-z_]\w*")
 MAX_CODE = 200_000  # in characters; limited because an owner has to read the code
 MAX_CAUSES = 10  # how far a chain of exceptions is followed; it may be a cycle
-# Letters and marks that Python calls printable, and even takes in names, but that no font draws
-# (Unicode's Default_Ignorable_Code_Point). U+FE0F only makes an emoji after a symbol, or before the
-# frame of a keycap (U+20E3), which no name may have.
-NOT_DRAWN = re.compile(
-    r"[\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u3164\ufe00-\ufe0e\uffa0\U000e0100-\U000e01ef]"
-    r"|(?<![\u00a9\u00ae\u203c-\u2bff\u3030\u303d\u3297\u3299\U0001f170-\U0001faff])"
-    r"\ufe0f(?!\u20e3)"
-)
 SANDBOX = (
     "; a job's code runs in a sandbox, without the network and most files. Name pretrained weights"
     " in the job's model.base, and other files in each peer's learner.code_reads"
@@ -124,6 +116,4 @@ def hidden_character(code: str) -> tuple[int, str] | None:
         text = line.removesuffix("\r").replace("\t", " ")
         if not text.isprintable():
             return number, next(character for character in text if not character.isprintable())
-        if match := NOT_DRAWN.search(text):
-            return number, match[0]
     return None

@@ -28,6 +28,15 @@ MAX_FILES = 50
 FILE_NAME = re.compile(r"(\w{1,64}/){0,4}\w[\w-]{0,63}\.py", re.ASCII)
 DEVICE_NAME = re.compile(r"(^|/)(con|prn|aux|nul|com\d|lpt\d)(/|\.py$)", re.IGNORECASE)  # Windows
 ENCODING = re.compile(r"[ \t]*#.*?coding[:=][ \t]*([-\w.]+)")  # PEP 263, in the first two lines
+# Letters and marks that Python calls printable, and even takes in names, but that no font draws
+# (Unicode's Default_Ignorable_Code_Point). U+FE0F only makes an emoji after a symbol, or before the
+# frame of a keycap (U+20E3), which no name may have. `model.code` may have them all, because stored
+# jobs must still open.
+NOT_DRAWN = re.compile(
+    r"[\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u3164\ufe00-\ufe0e\uffa0\U000e0100-\U000e01ef]"
+    r"|(?<![\u00a9\u00ae\u203c-\u2bff\u3030\u303d\u3297\u3299\U0001f170-\U0001faff])"
+    r"\ufe0f(?!\u20e3)"
+)
 # A name and its text, as in `name = "…"`, `name: str = "…"`, `"name": "…"` and `x["NAME"] = "…"`.
 # Comments count too. The other forms are the defaults of a flag and of an environment variable.
 TEXT = r"""\s*[rb]?(["'])(?P<text>[^"'\n]*)\2"""
@@ -99,7 +108,10 @@ def checked_offer(table: Any) -> Offer:
 
 
 def _why_misleading(text: str) -> str:
-    if hidden := hidden_character(text):
+    hidden = hidden_character(text)
+    if hidden is None and (match := NOT_DRAWN.search(text)):
+        hidden = text.count("\n", 0, match.start()) + 1, match[0]
+    if hidden:
         number, character = hidden
         return f"line {number} has an invisible character; write it as {character!a}"
     for line in text.split("\n")[:2]:

@@ -36,22 +36,12 @@ def test_text_without_the_file_says_who_reads_it():
 
 @pytest.mark.parametrize(
     "hidden",
-    ["\x1b[2K", "\u202e", "\u200b", "\x00", "a\rb", "\u3164", "a1\ufe0f", "\U000e0100"],
-    ids=["ansi", "bidi", "zero", "nul", "cr", "filler", "selector", "ideographic selector"],
+    ["\x1b[2K", "\u202e", "\u200b", "\x00", "a\rb"],
+    ids=["ansi", "bidi", "zero", "nul", "cr"],
 )
 def test_owners_see_all_characters_of_the_code(hidden):
     with pytest.raises(SchemaError, match="line 2 has a character that its reader would not see"):
         job(f"import torch\nx = '{hidden}'\n")
-
-
-@pytest.mark.parametrize(
-    "emoji",
-    ["\u26a0\ufe0f", "1\ufe0f\u20e3", "\u00a9\ufe0f", "\u3299\ufe0f"],
-    ids=["warning", "keycap", "copyright", "ideograph"],
-)
-def test_code_may_have_an_emoji(emoji):
-    stored = job(f"print('{emoji}')\n").to_json()
-    assert emoji in job_from_json(stored, source="the store").model.code
 
 
 def test_code_has_to_be_named_and_bounded():
@@ -61,3 +51,9 @@ def test_code_has_to_be_named_and_bounded():
         job("#" * (MAX_CODE + 1))
     with pytest.raises(SchemaError, match="must be a SHA-256 hash"):
         job_from_table({"model": {"name": "net.py:f", "attached": "../x"}}, source="job")
+
+
+@pytest.mark.parametrize("text", ["1\ufe0f\u20e3", "\u845b\U000e0100"], ids=["keycap", "ideograph"])
+def test_code_that_an_earlier_release_has_stored_still_opens(text):
+    stored = job(f"print('{text}')\n").to_json()
+    assert text in job_from_json(stored, source="the store").model.code
