@@ -6,7 +6,7 @@ time, however large the model is. Only Linux needs this: elsewhere, each segment
 
 Rules kept here:
 - the file has no name, so it disappears with its last view, even after a crash;
-- its space is reserved at once, and it never takes the last of the disk;
+- its space is reserved at once, and it never takes what the next checkpoint needs;
 - if the disk cannot take it, the copy is in memory.
 """
 
@@ -25,6 +25,8 @@ from gossipd.system.shared_memory import map_memory, new_segment
 
 MIN_FILE_BYTES = 1 << 25  # a smaller copy is little beside the memory of PyTorch itself
 SPARE_BYTES = 1 << 30  # of the disk, for the daemon's store and logs
+# A copy also leaves room for the next checkpoint, which has up to 14 bytes for a model's 4.
+CHECKPOINT_COPIES = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +68,7 @@ def _new_file(folder: Path, size_bytes: int) -> int:
         raise OSError("a segment is a file already")
     else:
         folder.mkdir(parents=True, exist_ok=True)
-        if shutil.disk_usage(folder).free < size_bytes + SPARE_BYTES:
+        if shutil.disk_usage(folder).free < (1 + CHECKPOINT_COPIES) * size_bytes + SPARE_BYTES:
             raise OSError("the disk is nearly full")
         libc = ctypes.CDLL(None, use_errno=True)
         reserve = getattr(libc, "fallocate64", None) or libc.fallocate  # musl has only the latter

@@ -39,7 +39,7 @@ def read_final_weights(folder: Path) -> tuple[CheckpointMetadata, memoryview]:
     metadata = read_checkpoint_metadata(path)
     with path.open("rb") as file:
         size_bytes = _seek_weights(file)
-        return metadata, view_rest(file)[:size_bytes]
+        return metadata, view_rest(file, size_bytes)
 
 
 def has_final_weights(folder: Path, sha256: str, ranges: Ranges) -> bool:

@@ -108,7 +108,7 @@ def why_no_room(weights: int, costs: Costs, room: Room) -> Message:
             f" service allows {data_size(room.allowed_memory)}.",
             "Raise that limit, freeze layers, or train adapters (LoRA)",
         )
-    if model_bytes > room.free_disk:
+    if model_bytes > room.free_disk and costs is not UNTRAINED:  # a score needs no checkpoint
         return Message(
             f"{subject} {data_size(model_bytes)} of disk for one checkpoint, and the daemon's data"
             f" directory has {data_size(room.free_disk)} free.",

@@ -23,7 +23,7 @@ from learner.protocol.messages import Failed, RunLocal, Snapshot
 from learner.protocol.slices import FoundHistory, GiveJointState, TakeJointState
 from learner.script import needs
 from learner.script.finished_runs import load_finished_run
-from learner.script.needs import AVERAGED, CORRECTED, Room, describe_needs, why_no_room
+from learner.script.needs import AVERAGED, CORRECTED, UNTRAINED, Room, describe_needs, why_no_room
 from learner.script.shared_model import layout_of
 from tests.gossipd.test_background_checkpoints import train
 from tests.gossipd.test_streamed_turns import JOB, ask, exchange, final_model
@@ -100,6 +100,10 @@ def test_a_joint_state_is_given_and_taken_through_files(learner, training, monke
 )
 def test_only_what_cannot_fit_is_refused(room, costs, words):
     assert re.search(words, str(why_no_room(BILLION, costs, replace(AMPLE, **room))))
+
+
+def test_a_model_is_scored_although_the_disk_is_full():
+    assert not why_no_room(BILLION, UNTRAINED, replace(AMPLE, free_disk=0))
 
 
 def test_the_needs_come_with_a_warning_if_less_is_free():

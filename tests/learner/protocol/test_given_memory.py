@@ -58,8 +58,11 @@ def test_a_large_copy_is_a_file_without_a_name(tmp_path, monkeypatch):
 
 
 @on_linux
-def test_a_copy_leaves_the_last_of_the_disk_alone(tmp_path, monkeypatch):
-    monkeypatch.setattr(scratch, "SPARE_BYTES", shutil.disk_usage(tmp_path).total)
+def test_a_copy_leaves_room_for_the_next_checkpoint(tmp_path, monkeypatch):
+    room = shutil.disk_usage(tmp_path)._replace(
+        free=scratch.SPARE_BYTES + 4 * scratch.MIN_FILE_BYTES
+    )
+    monkeypatch.setattr(shutil, "disk_usage", lambda folder: room)
     assert not is_file_in(tmp_path, allocate_to_give(scratch.MIN_FILE_BYTES, Scratch(tmp_path)))
 
 
