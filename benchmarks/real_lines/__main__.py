@@ -24,6 +24,8 @@ is 3 % of a line. The table has this figure for each run.
     one-slow    four, one line five times slower     4 points behind loopback
     all-slow    four, all lines five times slower    4 points behind loopback
 
+The 7 bits are for a plan of 3, and grow with it.
+
 In no case may a daemon suspect a member. Each case but `drops` must also be ahead of `fedavg`:
 FedAvg with computed times, which gets the time of gossipd's run, once for each round length.
 

@@ -17,6 +17,7 @@ from benchmarks.real_lines.runs import (
     Run,
 )
 from benchmarks.real_lines.tasks import TASKS, model_bytes
+from learner.job.planning import ENOUGH_BITS
 
 MAX_TIME_RATIO = 1 / 2
 MAX_CNN_TIME_RATIO = 0.15
@@ -129,8 +130,10 @@ def _own_checks(run: Run, figures: Figures) -> list[Check]:
         text = f"{figures.share:.1%} of the time in steps, at least {case.min_share:.0%}"
         checks.append(Check(run, text, figures.share >= case.min_share))
     if case.max_bits is not None:
-        text = f"{figures.exchange_bits:.2f} bits a weight and exchange, at most {case.max_bits:g}"
-        checks.append(Check(run, text, figures.exchange_bits <= case.max_bits))
+        # The bound is about what the owners' number adds. A plan may fill a line that has room.
+        max_bits = case.max_bits * max(1, figures.planned_bits / ENOUGH_BITS)
+        text = f"{figures.exchange_bits:.2f} bits a weight and exchange, at most {max_bits:.3g}"
+        checks.append(Check(run, text, figures.exchange_bits <= max_bits))
     if (bound := case.min_taking_part) is not None:
         text = f"each takes part in {figures.taking_part:.0%} of the rounds, at least {bound:.0%}"
         checks.append(Check(run, text, figures.taking_part >= bound))

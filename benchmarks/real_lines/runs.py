@@ -30,7 +30,7 @@ class Case:
     is_secure: bool = False  # whether the job has secure aggregation
     drops: int = 0  # how often the link between the first and the last owner drops
     min_share: float | None = None  # of the time in steps
-    max_bits: float | None = None  # for each weight, in an owner's upload of one exchange
+    max_bits: float | None = None  # for each weight in one upload, if the plan has ENOUGH_BITS
     min_taking_part: float | None = None  # the share of the rounds, for each owner
     max_behind_four: float | None = None  # in points or per cent, when the case "four" has ended
 
@@ -112,6 +112,7 @@ class Figures:
     missing: int = 0  # messages without which an owner has ended a round
     # An owner's upload in its median exchange, for each weight; of the owner that uploads most.
     exchange_bits: float = 0.0
+    planned_bits: float = 0.0  # the mean of all owners' plans
     taking_part: float = 1.0  # the share of the rounds in which the worst owner was mixed
     lost_links: int = 0  # from the first step on, counted at both ends
     suspicions: int = 0  # how often any daemon has held a member to be suspect or dead

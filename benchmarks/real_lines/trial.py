@@ -133,6 +133,7 @@ def _measure_gossipd(run: Run, data: Path, folder: Path, *, has_curves: bool) ->
         plans=[_count_plans(rows) for rows in histories],
         missing=sum(row.get("missing") or 0 for rows in histories for row in rows),
         exchange_bits=32 * exchange_bytes / model_bytes(run.task),
+        planned_bits=_planned_bits(histories),
         taking_part=min(map(mixed_rounds, histories)) * ROUND_STEPS / run.steps,
         lost_links=kinds.count("link.down"),
         suspicions=len(kinds) - kinds.count("link.down"),
@@ -184,6 +185,11 @@ def _start_daemons(
     for peer in peers:
         peer.approve()
     return peers
+
+
+def _planned_bits(histories: list[list[dict[str, Any]]]) -> float:
+    bits = [row["plan"]["bits"] for rows in histories for row in rows if row.get("plan")]
+    return mean(bits) if bits else 0.0
 
 
 def _count_plans(history: list[dict[str, Any]]) -> dict[str, int]:

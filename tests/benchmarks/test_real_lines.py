@@ -76,6 +76,7 @@ def test_each_bound_can_be_missed_alone(change, missed):
     [
         ("sixteen", {"share": 0.59}, "of the time in steps"),
         ("sixteen", {"exchange_bits": 7.1}, "bits a weight"),
+        ("sixteen", {"exchange_bits": 14.1, "planned_bits": 6.0}, "exchange, at most 14"),
         ("sixteen", {"suspicions": 1}, "suspected 1 times"),
         ("sixteen", {"score": 75.0}, "ahead of FedAvg with 50 steps"),
         ("secure", {"share": 0.34}, "of the time in steps"),
