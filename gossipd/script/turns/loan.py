@@ -44,6 +44,19 @@ def _zeros_of(values: Tensor, *, but_not: Tensor) -> Tensor | None:
     return zeros.cpu() if zeros.any() else None
 
 
+def _memory_for_changes(weights: list[Tensor]) -> dict[int, Tensor]:
+    """Allocate a tensor for this process's shard of each weight, by its id. They share one block,
+    because many blocks between the temporary tensors would leave the heap several times as large.
+    """
+    import torch
+
+    shapes = [local_shard(weight).shape for weight in weights]
+    sizes = [shape.numel() for shape in shapes]
+    parts = torch.empty(sum(sizes), dtype=torch.bfloat16, device="cpu").split_with_sizes(sizes)
+    columns = zip(weights, parts, shapes, strict=True)
+    return {id(weight): part.view(shape) for weight, part, shape in columns}
+
+
 class Loans:
     """The loans of one script. All processes call the methods."""
 
@@ -66,16 +79,16 @@ class Loans:
         import torch
 
         began = time.monotonic()
-        parameter_ids = set(map(id, tensors.current_parameters()))
+        changes = _memory_for_changes(tensors.current_parameters())
         self._unsent = []
         for tensor, values in own_shards(tensors.parts(joint, buffers), self._ranks, torch.float32):
             own = plain(local_shard(tensor))
             if not own.numel():
                 continue
-            is_parameter = id(tensor) in parameter_ids
+            is_parameter = id(tensor) in changes
             lent = values.to(own.device, own.dtype)
             change = own.float() - lent.float()
-            change = change.to("cpu", torch.bfloat16 if is_parameter else torch.float32)
+            change = changes[id(tensor)].copy_(change) if is_parameter else change.cpu()
             low, high = own.aminmax()
             self._unsent.append(
                 _Unsent(
