@@ -123,7 +123,7 @@ async def open_peer(
             profile=PROFILES["local"],
             rng=random.Random(1),
             signer=mine.signer() if tls else None,
-            resources=Resources(lambda size_bytes, scope: pool.allocate(size_bytes)),
+            resources=Resources(lambda size_bytes, scope, stream: pool.allocate(size_bytes)),
         ) as host:
             yield host
 
