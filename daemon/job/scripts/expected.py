@@ -77,7 +77,7 @@ class ExpectedScript:
     def have_attached(self) -> set[str]:
         """Return the members whose scripts have found the current run."""
         text = ATTACHED + self._local.progress.run
-        return {peer for peer, told in self._notices.read(SCRIPT).items() if told == text}
+        return {peer for peer, notice in self._notices.read(SCRIPT).items() if notice == text}
 
     def is_trained_elsewhere(self) -> bool:
         """Whether the script of another live member is in the current run."""

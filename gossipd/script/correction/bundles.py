@@ -35,7 +35,8 @@ class Slot:
 
     def counts(self, piece: Piece) -> Iterator[tuple[Piece, int]]:
         """Cut a piece where its values have different numbers of steps, and yield these too."""
-        start, stop = piece.part.start, piece.part.stop
+        start = piece.part.start
+        stop = piece.part.stop
         cuts = {at for part in self.cleared_at for at in part if start < at < stop}
         for first, end in pairwise(sorted({start, stop, *cuts})):
             covering = (steps for (a, b), steps in self.cleared_at.items() if a <= first < b)
