@@ -286,13 +286,16 @@ async def _open_overlay(
 def _learner_starter(pools: Pools, job_config: Config) -> StartLearner:
     log_file = job_config.data_dir / "learner.log"
     nice = job_config.learner.nice
+    scratch = Scratch(job_config.data_dir)
 
     @asynccontextmanager
     async def start(run: Callable[[], str], reach: Reach | None) -> AsyncIterator[Learner]:
         """`run` returns the name of the learner's run. `reach` lists the files that the learner's
         sandbox allows, and is None without a sandbox."""
         with pools.new(run) as pool:
-            async with open_learner(log_file, pool, nice=nice, reach=reach) as learner:
+            async with open_learner(
+                log_file, pool, nice=nice, reach=reach, scratch=scratch
+            ) as learner:
                 yield learner
 
     return start

@@ -103,14 +103,15 @@ def whole_path(
         sync_folder(path.parent)
 
 
-def view_rest(file: BinaryIO, max_bytes: int = sys.maxsize) -> memoryview:
-    """Return up to `max_bytes` from a file's position on, for a large file that is only ever
-    replaced whole. Its pages are read when they are used, and the system can drop them again.
+def view_rest(file: BinaryIO) -> memoryview:
+    """Return the bytes from a file's position on, for a large file that is only ever replaced
+    whole. Its pages are read when they are used, and the system can drop them again.
 
-    The view outlasts the open file, and changes to it stay in this process.
+    The view outlasts the open file, and changes to it stay in this process. A process that shrinks
+    the file kills this one, so the daemon uses `Scratch.read` instead.
     """
     start = file.tell()
-    stop = min(start + max_bytes, os.fstat(file.fileno()).st_size)
+    stop = os.fstat(file.fileno()).st_size
     if not MAPPING_HOLDS_FILE:
         with contextlib.suppress(OSError, ValueError):  # it is empty, or its file system cannot
             return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))[start:stop]

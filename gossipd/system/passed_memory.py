@@ -24,11 +24,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from gossipd.system.shared_memory import MFD_CLOEXEC
+from gossipd.system.shared_memory import F_GET_SEALS, MFD_CLOEXEC
 
-# conda's builds of Python lack these two constants of Linux.
-F_GET_SEALS = 1034
-MADV_HUGEPAGE = 14
+MADV_HUGEPAGE = 14  # conda's builds of Python lack this constant of Linux
 DESCRIPTOR_BYTES = 4  # a file descriptor is a C int
 # From 4 MiB on, a buffer contains a whole huge page of 2 MiB, wherever it begins.
 MIN_LARGE_PAGES_BYTES = 1 << 22

@@ -7,19 +7,24 @@ time, however large the model is. Only Linux needs this: elsewhere, each segment
 Rules kept here:
 - the file has no name, so it disappears with its last view, even after a crash;
 - its space is reserved at once, and it never takes what the next checkpoint needs;
-- if the disk cannot take it, the copy is in memory.
+- if the disk cannot take it, the copy is in memory;
+- a file cannot be sealed, and a process that reads a mapping beyond its file's end is killed
+  (SIGBUS). So the daemon maps no file that a learner may write: it makes its own copy with
+  `copy_to_segment` or `read`, and passes its own files read-only (`descriptor_to_pass`).
 """
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import os
 import shutil
 import sys
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
+from typing import BinaryIO
 
 from gossipd.system.shared_memory import map_memory, new_segment
 
@@ -27,6 +32,7 @@ MIN_FILE_BYTES = 1 << 25  # a smaller copy is little beside the memory of PyTorc
 SPARE_BYTES = 1 << 30  # of the disk, for the daemon's store and logs
 # A copy also leaves room for the next checkpoint, which has up to 14 bytes for a model's 4.
 CHECKPOINT_COPIES = 4
+PIECE_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,14 +56,32 @@ class Scratch:
         """Return writable zeros for this process alone. Raises OSError or MemoryError."""
         if not self.prefers_file(size_bytes):
             return memoryview(bytearray(size_bytes))
-        descriptor = self.new_segment(size_bytes)
-        try:
-            return memoryview(map_memory(descriptor, size_bytes))
-        finally:
-            os.close(descriptor)
+        return _map_and_close(self.new_segment(size_bytes), size_bytes)
+
+    def copy_to_segment(self, file: BinaryIO, size_bytes: int) -> int:
+        """Return the descriptor of a segment with the next bytes of a file. Raises OSError, also if
+        the file ends early."""
+        with open(self.new_segment(size_bytes), "r+b") as copy:
+            while left := size_bytes - copy.tell():
+                if not copy.write(file.read(min(left, PIECE_BYTES))):
+                    raise OSError(errno.ENODATA, f"the file lacks {left:,} bytes")
+            return os.dup(copy.fileno())
+
+    def read(self, file: BinaryIO, size_bytes: int) -> memoryview:
+        """Return a copy of the next bytes of a file. Raises OSError, also if it ends early."""
+        if not size_bytes:
+            return memoryview(bytearray())
+        return _map_and_close(self.copy_to_segment(file, size_bytes), size_bytes)
 
 
 IN_MEMORY = Scratch()
+
+
+def _map_and_close(descriptor: int, size_bytes: int) -> memoryview:
+    try:
+        return memoryview(map_memory(descriptor, size_bytes))
+    finally:
+        os.close(descriptor)
 
 
 def _new_file(folder: Path, size_bytes: int) -> int:

@@ -23,6 +23,7 @@ import tempfile
 MFD_CLOEXEC = 1
 MFD_ALLOW_SEALING = 2
 F_ADD_SEALS = 1033
+F_GET_SEALS = 1034
 F_SEAL_SEAL = 1
 F_SEAL_SHRINK = 2
 F_SEAL_GROW = 4
@@ -60,6 +61,28 @@ def new_segment(size_bytes: int) -> int:
         return descriptor
 
 
+def can_shrink(descriptor: int) -> bool:
+    """Whether a sandboxed process that may write this file could shrink it. Only Linux has a
+    sandbox, so this is false elsewhere."""
+    if sys.platform != "linux":
+        return False
+    else:
+        import fcntl
+
+        try:
+            return not fcntl.fcntl(descriptor, F_GET_SEALS) & F_SEAL_SHRINK
+        except OSError:  # only a memory file has seals
+            return True
+
+
+def descriptor_to_pass(descriptor: int) -> int:
+    """Return a new descriptor, through which the segment cannot be shrunk: that of a file without
+    seals is read-only. Raises OSError."""
+    if can_shrink(descriptor):
+        return os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY)
+    return os.dup(descriptor)
+
+
 def copy_to_new_segment(view: memoryview) -> int:
     """Create shared memory with these bytes, and return its descriptor. Raises OSError.
 
@@ -81,6 +104,15 @@ def map_memory(descriptor: int, size_bytes: int) -> mmap.mmap:
     if os.fstat(descriptor).st_size < size_bytes:  # Windows would fill it up with zeros
         raise ValueError(f"the shared memory has a length of less than {size_bytes} bytes")
     return mmap.mmap(descriptor, size_bytes)
+
+
+def map_passed(descriptor: int) -> mmap.mmap:
+    """Map all of another process's segment. If the descriptor is read-only, changes stay in this
+    process. Raises OSError, or ValueError if it is empty."""
+    try:
+        return mmap.mmap(descriptor, 0)
+    except PermissionError:
+        return mmap.mmap(descriptor, 0, access=mmap.ACCESS_COPY)
 
 
 def discard_contents(memory: mmap.mmap) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from gossipd.system.files import view_rest, whole_file
+from gossipd.system.scratch import Scratch
 from learner.metadata.checkpoint_metadata import (
     PREFIX_BYTES,
     CheckpointMetadata,
@@ -32,14 +33,14 @@ Ranges = Sequence[tuple[int, int]]  # (start, stop) indices into the values
 
 
 def read_final_weights(folder: Path) -> tuple[CheckpointMetadata, memoryview]:
-    """Read only the weights from a run's newest checkpoint. Raises NoCheckpoint or OSError."""
+    """Copy only the weights from a run's newest checkpoint. Raises NoCheckpoint or OSError."""
     path = next(iter(checkpoint_files(folder)), None)
     if path is None:
         raise NoCheckpoint("the run has none")
     metadata = read_checkpoint_metadata(path)
     with path.open("rb") as file:
         size_bytes = _seek_weights(file)
-        return metadata, view_rest(file, size_bytes)
+        return metadata, Scratch(folder.parent).read(file, size_bytes)
 
 
 def has_final_weights(folder: Path, sha256: str, ranges: Ranges) -> bool:

@@ -18,13 +18,14 @@ Rules kept here:
 
 from __future__ import annotations
 
+import contextlib
 import mmap
 import os
 from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from gossipd.system.shared_memory import copy_to_new_segment
+from gossipd.system.shared_memory import copy_to_new_segment, descriptor_to_pass, map_passed
 from learner.protocol.shared_memory import (
     SHARED_BYTES,
     Segment,
@@ -167,7 +168,7 @@ class Loans:
         if route == SHOWN:
             return self._lent[number][-1]
         if route == GIVEN:
-            return memoryview(mmap.mmap(next(descriptors), 0))[:number]
+            return memoryview(map_passed(next(descriptors)))[:number]
         if route == FIRST_LENT:
             if len(self._mapped) == MAX_MAPPED:
                 raise ValueError(f"more than {MAX_MAPPED} segments are lent")
@@ -184,5 +185,6 @@ def _descriptor_to_give(part: memoryview) -> int:
     """Return a new descriptor of a segment with this part, which the other process may keep."""
     if (segment := segment_to_give(part)) is not None:
         assert segment.descriptor is not None
-        return os.dup(segment.descriptor)
+        with contextlib.suppress(OSError):  # as on a system without /proc
+            return descriptor_to_pass(segment.descriptor)
     return copy_to_new_segment(part)

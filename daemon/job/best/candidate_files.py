@@ -17,7 +17,8 @@ import trio
 from daemon.job.exchange.downloads import SILENT_DONOR_S
 from daemon.job.exchange.inbox import NEWEST
 from daemon.job.state.local_peer import LocalPeer
-from gossipd.system.files import remove, view_file, whole_file
+from gossipd.system.files import remove, whole_file
+from gossipd.system.scratch import Scratch
 from learner.protocol.candidates import FOLDER
 from overlay.identity.ids import short
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -38,6 +39,7 @@ class CandidateFiles:
         self._local = local
         self._run = folder.name
         self._folder = folder / FOLDER
+        self._scratch = Scratch(folder.parent)
         self._layout = layout
         self._size_bytes = size_bytes
 
@@ -57,10 +59,14 @@ class CandidateFiles:
         """Serve a file that this peer's ballot lists. Raises FetchFailed."""
         self.active_at = trio.current_time()
         try:
-            data = await trio.to_thread.run_sync(view_file, self._folder / sha256)
+            data = await trio.to_thread.run_sync(self._read, sha256)
         except OSError:
             raise FetchFailed("this candidate cannot be read") from None
         return Blob(version=round, layout=self._layout, weight=0, data=data)
+
+    def _read(self, sha256: str) -> memoryview:
+        with (self._folder / sha256).open("rb") as file:
+            return self._scratch.read(file, self._size_bytes)
 
     async def fetch(self, sha256: str, donors: Iterable[str]) -> bool:
         """Download a file from a neighbour among `donors`. Returns whether it has arrived. Raises

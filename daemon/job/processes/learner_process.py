@@ -7,6 +7,8 @@ Rules kept here:
 - the learner gets one command at a time, and sends exactly one reply to each. During long work, it
   replies `Working` between batches, and waits for the command `GoOn`. In this *break*, other tasks
   can send commands;
+- the daemon maps nothing that the learner can shrink, which would kill it (SIGBUS). It copies such
+  a payload first;
 - a learner that dies during a command raises LearnerDied; the caller never hangs;
 - leaving `open_learner` ends the process, whatever it does. That is safe, because checkpoints are
   written atomically.
@@ -15,6 +17,7 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
@@ -27,6 +30,8 @@ from outcome import Error, Outcome, Value
 from daemon.job.processes.process_log import bound_log, shorten
 from gossipd.messages import Message
 from gossipd.system import channels, processes
+from gossipd.system.scratch import IN_MEMORY, Scratch
+from gossipd.system.shared_memory import can_shrink
 from learner.protocol.channel import PREFIX, Buffer, as_parts, body_bytes, pack, unpack
 from learner.protocol.loans import Loans
 from learner.protocol.messages import Command, Failed, GoOn, Reply, Working
@@ -95,12 +100,15 @@ class Learner(Protocol):
 class LearnerProcess:
     """A running learner process."""
 
-    def __init__(self, sock: socket.socket, process: trio.Process, loans: Loans) -> None:
+    def __init__(
+        self, sock: socket.socket, process: trio.Process, loans: Loans, scratch: Scratch
+    ) -> None:
         """`sock` is a non-blocking standard socket. A Trio socket would yield to the scheduler at
         each call, which costs time.
         """
         self._socket = sock
         self._loans = loans
+        self._scratch = scratch
         self._process = process
         self._lock = trio.Lock()
 
@@ -189,12 +197,23 @@ class LearnerProcess:
             prefix = data[: PREFIX.size]
             body = data[PREFIX.size :]
             await self._read(body, body_bytes(prefix))
+            if any(map(can_shrink, descriptors)):
+                descriptors = await trio.to_thread.run_sync(self._replace_by_copy, descriptors)
             reply, payload = unpack(prefix, body, descriptors, self._loans)
         finally:
             close_all(descriptors)
         if isinstance(payload, tuple):  # several buffers, which only a command may have
             raise ValueError("a reply has one part")
         return reply, payload  # type: ignore[return-value]
+
+    def _replace_by_copy(self, descriptors: Sequence[int]) -> list[int]:
+        """Copy the learner's file, and close it if that succeeds. Raises OSError."""
+        size_bytes = os.fstat(descriptors[0]).st_size
+        with open(descriptors[0], "rb", closefd=False) as file:
+            file.seek(0)
+            copy = self._scratch.copy_to_segment(file, size_bytes)
+        close_all(descriptors)
+        return [copy]
 
     async def _read(self, data: bytearray, count: int) -> None:
         """Extend `data` to `count` bytes."""
@@ -214,7 +233,12 @@ class LearnerProcess:
 
 @asynccontextmanager
 async def open_learner(
-    log_file: Path, pool: Pool, *, nice: int, reach: Reach | None = None
+    log_file: Path,
+    pool: Pool,
+    *,
+    nice: int,
+    reach: Reach | None = None,
+    scratch: Scratch = IN_MEMORY,
 ) -> AsyncIterator[Learner]:
     """Start a learner that writes its output to `log_file`, and end it with the block.
 
@@ -222,6 +246,7 @@ async def open_learner(
     - `nice`: how far to lower its priority; 0 leaves it.
     - `reach`: if given, the learner is sandboxed. It can use only the system's files, the files
       that `reach` lists, and a folder for temporary files.
+    - `scratch`: for the daemon's copies of large replies. The learner must not write its folder.
 
     Raises LearnerDied if the process cannot be started.
     """
@@ -240,7 +265,7 @@ async def open_learner(
             async with open_unwrapping_nursery() as nursery:
                 nursery.start_soon(bound_log, log_file)
                 with pool.opened():
-                    yield LearnerProcess(sock, process, loans)
+                    yield LearnerProcess(sock, process, loans, scratch)
                 nursery.cancel_scope.cancel()
         finally:
             await _end(sock, process)
