@@ -125,6 +125,16 @@ def view_file(path: Path) -> memoryview:
         return view_rest(file)
 
 
+def allow_gaps(descriptor: int) -> None:
+    """Prepare a new file for writes in any order. NTFS would first fill each gap with zeros, and
+    so write much of the file twice. Other file systems leave gaps anyway, or cannot."""
+    if sys.platform == "win32":
+        from gossipd.system import windows_files
+
+        with contextlib.suppress(OSError):  # FAT has no sparse files
+            windows_files.make_sparse(descriptor)
+
+
 def sync_file(descriptor: int) -> None:
     """Flush the contents of a file that is open for writing to the disk."""
     if sys.platform == "darwin":

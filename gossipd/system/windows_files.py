@@ -38,6 +38,7 @@ SHARE_ALL = win32file.FILE_SHARE_READ | win32file.FILE_SHARE_WRITE | win32file.F
 # Windows' locks also block reads of the locked bytes. So a lock covers only one byte at the offset
 # 2**62, beyond all contents. This is the upper 32 bits of that offset.
 LOCK_OFFSET_HIGH = 1 << 30
+FSCTL_SET_SPARSE = 0x900C4  # of winioctl.h
 # The errors that mean that a folder cannot be flushed: its file system lacks that operation, or its
 # ACL allows only creating files.
 CANNOT_SYNC = (
@@ -125,6 +126,12 @@ def is_private_acl(acl: Any) -> bool:
         if is_allowing and rights & ~HARMLESS_RIGHTS and not _is_trusted(sid):
             return False
     return True
+
+
+def make_sparse(descriptor: int) -> None:
+    """Let a file that is open for writing have ranges that take no space, and read as zeros."""
+    with _os_errors():
+        win32file.DeviceIoControl(msvcrt.get_osfhandle(descriptor), FSCTL_SET_SPARSE, None, None)
 
 
 def sync_folder(folder: Path) -> None:

@@ -22,11 +22,13 @@ import safetensors.torch
 import torch
 from torch import Tensor
 
+from gossipd.system.files import allow_gaps
 from learner.metadata.checkpoint_contents import ALIGNMENT_BYTES, METADATA, PIECE_BYTES
 from learner.metadata.checkpoint_metadata import PREFIX_BYTES
 from learner.model.fragments import Ranges
 
 PIECE_VALUES = 1 << 20
+MIN_SPARSE_BYTES = 1 << 25  # the gaps of a smaller file are filled within a moment
 
 
 @dataclass(slots=True)
@@ -50,7 +52,7 @@ class PiecewiseFile:
     def __init__(
         self, path: Path, tensors: Mapping[str, Tensor], longest_metadata: Mapping[str, str]
     ) -> None:
-        """The header gets the room that `longest_metadata` needs."""
+        """The header gets the room that `longest_metadata` needs. Raises OSError."""
         self._path = path
         self._entries: dict[str, object] = {}
         self._spans: dict[str, range] = {}  # of each tensor's bytes
@@ -64,6 +66,9 @@ class PiecewiseFile:
         self._pieces.sort(key=lambda piece: piece.start)  # the order in which fragments change
         header_bytes = len(self._header(longest_metadata))
         self._header_bytes = header_bytes + -header_bytes % ALIGNMENT_BYTES
+        if offset >= MIN_SPARSE_BYTES:
+            with path.open("r+b") as file:
+                allow_gaps(file.fileno())
 
     def _add(self, name: str, tensor: Tensor, offset: int) -> None:
         self._spans[name] = range(offset, offset + tensor.nbytes)

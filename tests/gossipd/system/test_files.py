@@ -179,3 +179,13 @@ def test_a_folder_that_cannot_be_flushed_is_named(tmp_path, monkeypatch, caplog)
     assert caplog.text.count(f"{tmp_path} refuses to flush a folder") == 1
     with pytest.raises(OSError, match=f"while flushing to the disk.*{tmp_path.name}"):
         files.sync_folder(tmp_path)
+
+
+def test_a_file_with_gaps_is_written_in_any_order(tmp_path):
+    with (tmp_path / "file").open("xb") as file:
+        files.allow_gaps(file.fileno())
+        file.seek(1 << 20)
+        file.write(b"end")
+        file.seek(0)
+        file.write(b"begin")
+    assert (tmp_path / "file").read_bytes() == b"begin".ljust(1 << 20, b"\0") + b"end"
