@@ -99,6 +99,10 @@ class SharedModel:
             _row(areas.correction, torch.bfloat16, weights),
         )
 
+    def release_fragment(self) -> None:
+        """Free the values and the gradient of the last fragment."""
+        self._segments.release_fragment(trained=self.layout.trained)
+
     def close(self) -> None:
         """Close the descriptors, so that no further script can get the memory."""
         while self.descriptors:

@@ -14,6 +14,7 @@ from gossipd.script.transport.fragments import Fragments
 from learner.protocol.messages import Snapshot
 from tests.fake_gpu import NAME
 from tests.gossipd import streamed_script
+from tests.gossipd.test_streamed_memory import on_linux, segments_after_turns
 from tests.gossipd.test_streamed_turns import final_model
 
 
@@ -112,3 +113,11 @@ def test_the_steps_go_on_while_a_fragment_comes_down(gpu, folder, training, monk
     final_model(folder, training, lambda: streamed_script.train("plain", NAME))
     assert "gossipd_0" in threads
     assert len(threads) == 2  # the script's own thread waits only after the run's last step
+
+
+@on_linux
+@pytest.mark.usefixtures("gpu")
+def test_a_streamed_script_keeps_no_whole_gradient_on_the_host(folder, training, monkeypatch):
+    first, streamed, _, whole, again, _ = segments_after_turns(folder, training, monkeypatch, NAME)
+    assert [turn["gradient"] for turn in (first, streamed, whole, again)] == [4, 0, 4, 0]
+    assert again == {"model": 4, "sent": 0, "correction": 2, "gradient": 0, "fragment": 2.5}

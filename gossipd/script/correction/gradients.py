@@ -7,8 +7,8 @@ with the next correction and lookahead (`learner.algorithms.scaffold`). The corr
 the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
 
 A turn calls `begin_turn`, then `_correct` and `after_step` around each step, and last `write_mean`.
-While the model is streamed, the sums go on. Each leg calls `take_result` and `correct_part` for the
-fragment that has come back, and `write_part` for the one that leaves.
+Streaming starts with `begin_legs`, and the sums then go on. Each leg calls `take_result` and
+`correct_part` for the fragment that has come back, and `write_part` for the one that leaves.
 
 The sums (`gossipd.script.correction.bundles`) are stored in one of two ways:
 - *in place*: they are views of the shared memory, which saves a copy of the model's size. That is
@@ -123,6 +123,17 @@ class GradientCorrection:
         # Only the first process gets `shared`, so it tells the others if there is a correction.
         if self._ranks.share(shared is not None):
             self._load(shared, weights)
+
+    def begin_legs(self, shared: memoryview | None, *, in_place: Segments | None) -> None:
+        """Like `begin_turn`. Afterwards, the shared correction and mean gradient may be freed: the
+        correction is copied, and sums in place are zeroed before their next use."""
+        import torch
+
+        self.begin_turn(shared, in_place=in_place)
+        with torch.inference_mode(False):  # later legs change it
+            for bundle in self._bundles:
+                if self._is_in_place and bundle.correction is not None and bundle.correction.is_cpu:
+                    bundle.correction = bundle.correction.clone()
 
     def write_mean(self, out: memoryview | None) -> bool:
         """Write the mean gradient to `out`, float32, and begin a new sum. Returns False, and writes
@@ -272,7 +283,8 @@ class GradientCorrection:
             self._is_in_place = True
             totals = _split_vector(in_place.gradient, torch.float32, weights)
             for weight, total in zip(weights, totals, strict=True):
-                self._slots[id(weight)] = Slot(weight, total)
+                if weight.is_cpu:  # a device has its own sums, and reading pages allocates them
+                    self._slots[id(weight)] = Slot(weight, total)
         self._bundles = bundled(list(self._slots.values()))
 
     def _rebundle_if_moved(self) -> None:

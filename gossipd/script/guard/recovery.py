@@ -2,7 +2,7 @@
 
 The attachment's segment has the good model, so the script copies only the tensors that are trained
 but not exchanged. During an inquiry, it also copies the suspected model and the state of its
-optimizers. All copies are on the CPU.
+optimizers. All copies are on the CPU, and those of an inquiry are files if they are large.
 
 An inquiry calls `set_aside`, `return_to_good`, and perhaps `bring_back`. The learner judges each
 turn too, by the norms from `measure`. If it accepts the turn, `keep` makes the measured state the
@@ -252,15 +252,17 @@ class Recovery:
     def set_aside(self, attachment: Attachment) -> SuspectedModel:
         """Copy the script's model and its optimizers' state. All processes call this."""
         model = _shared_model(attachment)
-        vector = None if model is None else memoryview(bytearray(model.nbytes))
+        vector = None if model is None else attachment.scratch.allocate(model.nbytes)
         self._trained.weights.write(vector, buffers=attachment.welcome.exchanges_buffers)
         unshared = [(tensor, ExactCopy.of(tensor)) for tensor, _ in self._unshared_copies]
         # A state's `entries` is the optimizer's own dictionary for one weight.
-        copies = [
-            (state.entries, key, ExactCopy.of(tensor))
+        places = [
+            (state.entries, key)
             for state in weight_states(self._all_optimizers())
-            for key, tensor in dense_tensors(state.entries).items()
+            for key in dense_tensors(state.entries)
         ]
+        values = ExactCopy.of_all([entries[key] for entries, key in places], attachment.scratch)
+        copies = [(*place, copy) for place, copy in zip(places, values, strict=True)]
         steps = [
             (state.entries, state.entries["step"])
             for state in weight_states(self._all_optimizers())

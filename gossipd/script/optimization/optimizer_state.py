@@ -17,9 +17,11 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.optimizers import MOMENTUM_KEYS
 from gossipd.script.model.buckets import MAX_VALUES, on_host
+from gossipd.script.model.passing_copies import empty_tensors
 from gossipd.script.model.selection import is_ordinary
 from gossipd.script.model.tensors import local_shard
 from gossipd.script.subclasses import is_wrapper, plain
+from gossipd.system.scratch import IN_MEMORY, Scratch
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -96,18 +98,17 @@ class ExactCopy:
         return cls([part.to("cpu", copy=True) for part in _stored_parts(tensor)])
 
     @classmethod
-    def of_all(cls, tensors: Sequence[Tensor]) -> list[ExactCopy]:
+    def of_all(cls, tensors: Sequence[Tensor], scratch: Scratch = IN_MEMORY) -> list[ExactCopy]:
         """Copy many tensors in large buckets, so that the CPU seldom waits for the device."""
         stored = [_stored_parts(tensor) for tensor in tensors]
-        # `on_host` moves dense, plain tensors to the CPU, in any order. So each goes with its id.
-        dense = (
-            (part, id(part))
-            for parts in stored
-            for part in parts
-            if is_ordinary(part) and not is_wrapper(part)
-        )
-        # Its results may be views of the originals, so clone them.
-        copies = {key: values.clone() for values, key in on_host(dense, MAX_VALUES // 4)}
+        # `on_host` moves only dense, plain tensors.
+        dense = [
+            part for parts in stored for part in parts if is_ordinary(part) and not is_wrapper(part)
+        ]
+        places = empty_tensors(scratch, [(part.shape, part.dtype) for part in dense])
+        for values, place in on_host(zip(dense, places, strict=True), MAX_VALUES // 4):
+            place.copy_(values)
+        copies = dict(zip(map(id, dense), places, strict=True))
         # A tensor with a part that could not be moved in a bucket is copied by itself.
         return [
             cls([copies[id(part)] for part in parts])

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from gossipd.script.processes import preemption
@@ -23,6 +24,7 @@ from gossipd.script.terminal import Waiting, say
 from gossipd.script.transport.handshake import Welcome
 from gossipd.script.transport.segments import Segments
 from gossipd.system.files import view_rest
+from gossipd.system.scratch import Scratch
 
 # The time between two reports of progress, and between a private script's attempts to attach.
 REPORT_INTERVAL_S = 1.0
@@ -49,6 +51,14 @@ class Attachment:
     why_waiting: Callable[[], str] = lambda: SEE_STATUS
     descriptors: Mapping[str, int] = field(default_factory=dict)
     common_segments: Segments | None = None
+
+    @property
+    def scratch(self) -> Scratch:
+        """Where this process keeps passing copies: in the run's folder, if it is on the learner's
+        machine."""
+        stored_in = self.welcome.personal_folder  # which is in the run's folder
+        is_beside_learner = self.segments is not None or self.common_segments is not None
+        return Scratch(Path(stored_in).parent if stored_in and is_beside_learner else None)
 
 
 class Connection:

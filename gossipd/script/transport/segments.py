@@ -11,9 +11,11 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 
+from gossipd.system.pages import release
 from gossipd.system.shared_memory import map_memory
 
 BYTES_PER_VALUE = 4
+BYTES_PER_CORRECTION = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +36,8 @@ class Segments:
     of its weights."""
     correction: memoryview | None = None
     """From the learner to the script, bfloat16 [2, trained]: the correction and the lookahead. The
-    learner writes it only between turns, or a streamed fragment's part with its result.
+    learner writes it only between turns. While the model is streamed, only the lookahead is used,
+    and the learner writes a fragment's part with its result.
     """
     gradient: memoryview | None = None
     """From the script to the learner, float32 [trained]: a turn's mean gradient. The script writes
@@ -55,6 +58,20 @@ class Segments:
             for descriptor in descriptors.values():
                 os.close(descriptor)
         return cls(**maps)
+
+    def release_whole_turn(self, *, trained: int) -> None:
+        """Free the mean gradient and the correction, which only a turn that is not streamed hands
+        over. The script calls this, because only it knows when it has read the correction."""
+        if self.gradient is not None and self.correction is not None:
+            release(self.gradient)
+            release(self.correction, stop=BYTES_PER_CORRECTION * trained)
+
+    def release_fragment(self, *, trained: int) -> None:
+        """Free what a script has written to the segment `fragment`. The correction stays, because
+        the script may not have read it yet."""
+        if self.fragment is not None:
+            areas = FragmentAreas.of(self.fragment, trained=trained)
+            release(self.fragment, stop=len(areas.values) + len(areas.gradient))
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.correction.gradients import GradientCorrection, WholeTurnCorrection
@@ -43,7 +42,6 @@ from gossipd.script.transport.requests import Leg, Turn
 from gossipd.script.turns.joint_model import ScoreCheck, fingerprint_of
 from gossipd.script.turns.loan import Loans
 from gossipd.script.turns.mistakes import Mistakes
-from gossipd.system.scratch import Scratch
 
 if TYPE_CHECKING:
     import torch
@@ -274,12 +272,16 @@ class Handover:
         # `in_place` lets the correction add up the gradients in the segments, which saves memory.
         # An overlap forbids that, because the learner uses them during its steps.
         in_place = None if self._has_overlap else segments
-        if turn.leg is None or turn.corrected:
+        if turn.leg is None:
             correction.begin_turn(shared if turn.corrected else None, in_place=in_place)
             return
         assert isinstance(correction, GradientCorrection)
-        if not correction.is_summing:
-            correction.begin_turn(None, in_place=in_place)
+        if turn.corrected or not correction.is_summing:
+            correction.begin_legs(shared if turn.corrected else None, in_place=in_place)
+            if segments is not None:
+                segments.release_whole_turn(trained=dimension(self._weights.parameters))
+        if turn.corrected:
+            return
         fragments = self._streamed
         shared = None if fragments.segments is None else fragments.segments.correction
         for part in arrived:
@@ -328,8 +330,9 @@ class Handover:
         """Load the joint model until `end_loan` (`gossipd.script.turns.loan`)."""
         assert isinstance(self._weights, Tensors)
         joint = attachment.segments.model if attachment.segments else None
+        buffers = attachment.welcome.exchanges_buffers
         with moving_along(self._optimizers):
-            self.loans.lend(self._weights, joint, buffers=attachment.welcome.exchanges_buffers)
+            self.loans.lend(self._weights, joint, attachment.scratch, buffers=buffers)
         self.mistakes.forget_mixing()
         self.loaded = self._fingerprint()
 
@@ -349,9 +352,7 @@ class Handover:
     def showing(self, attachment: Attachment, vector: memoryview | None) -> Iterator[None]:
         """Load another model for this block, and restore the script's weights afterwards."""
         buffers = attachment.welcome.exchanges_buffers
-        stored_in = attachment.welcome.personal_folder  # which is in the run's folder
-        scratch = Scratch(Path(stored_in).parent if stored_in else None)
-        own = None if vector is None else scratch.allocate(vector.nbytes)
+        own = None if vector is None else attachment.scratch.allocate(vector.nbytes)
         self._weights.write(own, buffers=buffers)
         self._weights.replace(vector, buffers=buffers)
         loaded = self.loaded

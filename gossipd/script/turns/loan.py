@@ -16,9 +16,11 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from gossipd.script.model.passing_copies import empty_tensors
 from gossipd.script.model.tensors import Tensors, local_shard, own_shards
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.subclasses import assign, plain
+from gossipd.system.scratch import Scratch
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -44,17 +46,12 @@ def _zeros_of(values: Tensor, *, but_not: Tensor) -> Tensor | None:
     return zeros.cpu() if zeros.any() else None
 
 
-def _memory_for_changes(weights: list[Tensor]) -> dict[int, Tensor]:
-    """Allocate a tensor for this process's shard of each weight, by its id. They share one block,
-    because many blocks between the temporary tensors would leave the heap several times as large.
-    """
+def _memory_for_changes(weights: list[Tensor], scratch: Scratch) -> dict[int, Tensor]:
+    """Allocate a tensor for this process's shard of each weight, by its id."""
     import torch
 
-    shapes = [local_shard(weight).shape for weight in weights]
-    sizes = [shape.numel() for shape in shapes]
-    parts = torch.empty(sum(sizes), dtype=torch.bfloat16, device="cpu").split_with_sizes(sizes)
-    columns = zip(weights, parts, shapes, strict=True)
-    return {id(weight): part.view(shape) for weight, part, shape in columns}
+    kinds = [(local_shard(weight).shape, torch.bfloat16) for weight in weights]
+    return dict(zip(map(id, weights), empty_tensors(scratch, kinds), strict=True))
 
 
 class Loans:
@@ -74,12 +71,14 @@ class Loans:
     def is_affordable(self) -> bool:
         return self._ranks.all(time.monotonic() >= self._next_at)
 
-    def lend(self, tensors: Tensors, joint: memoryview | None, *, buffers: bool) -> None:
+    def lend(
+        self, tensors: Tensors, joint: memoryview | None, scratch: Scratch, *, buffers: bool
+    ) -> None:
         """Set the unsent change aside, and load the `joint` model."""
         import torch
 
         began = time.monotonic()
-        changes = _memory_for_changes(tensors.current_parameters())
+        changes = _memory_for_changes(tensors.current_parameters(), scratch)
         self._unsent = []
         for tensor, values in own_shards(tensors.parts(joint, buffers), self._ranks, torch.float32):
             own = plain(local_shard(tensor))

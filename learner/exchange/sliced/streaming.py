@@ -25,6 +25,7 @@ from typing import cast
 import torch
 from torch import Tensor
 
+from gossipd.system.pages import release_heap
 from learner.aggregation.pieces import Vector, first_row
 from learner.algorithms.base import Algorithm
 from learner.algorithms.scaffold import Scaffold, ScaffoldRound, use_damping
@@ -154,7 +155,7 @@ class StreamedMember:
 
     def stop(self) -> None:
         """Stream no more. The script keeps its weights, and sends them all after its next turn."""
-        self._parts = {}
+        self._drop_parts()
         self.algorithm = self._round.algorithm
         if not self.is_streaming:
             return
@@ -205,6 +206,7 @@ class StreamedMember:
 
     def _part(self, fragment: Fragment) -> _Part:
         if fragment not in self._parts:
+            self._drop_parts()
             memory = self._trainer.model.memory
             fragments = (Fragment(number, fragment.count) for number in range(fragment.count))
             self._parts = {
@@ -217,6 +219,14 @@ class StreamedMember:
         part.bind()
         self.algorithm = part.algorithm
         return part
+
+    def _drop_parts(self) -> None:
+        """Also free their memory: a whole turn needs the room, and smaller fragments need less."""
+        if not self._parts:
+            return
+        self._parts = {}
+        self._trainer.model.memory.release_fragment()
+        release_heap()  # the reducers' remainders were many small blocks
 
     def _take_from_whole_turn(self, part: _Part) -> None:
         if part.member.has_turn or not self._whole.has_turn:

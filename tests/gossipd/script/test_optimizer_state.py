@@ -13,6 +13,7 @@ from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.optimization.optimizer_state import ExactCopy
 from gossipd.script.processes.ranks import Ranks
+from gossipd.system.scratch import IN_MEMORY
 
 ADAPTIVE = [
     *(f"torchao.optim.{name}" for name in ("AdamW8bit", "AdamW4bit", "AdamWFp8")),
@@ -46,6 +47,7 @@ class Run:
         self.attachment = SimpleNamespace(
             segments=SimpleNamespace(model=self.model.weight.detach().clone().numpy().data),
             welcome=SimpleNamespace(exchanges_buffers=False),
+            scratch=IN_MEMORY,
         )
         self.recovery.on_attached(self.attachment)
 
