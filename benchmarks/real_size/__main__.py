@@ -14,6 +14,8 @@ daemons  two owners, or --owners, with real daemons, the automatic plan and step
          and `tc`
 life     the peaks of two owners' memory in a whole run: its start, checkpoints, the best model,
          exports, a kill and a return, and its end. Only with --only; needs Linux
+gpu      the same with the scripts' weights on the simulated GPU, whose own memory does not count.
+         Only with --only; needs Linux with glibc 2.33
 
 `learner` and `codecs` have the middle size. `threads` has the largest, and a bound from 100 million
 weights on. The daemons' bounds are for two owners: those on CPU time for 25 million weights, and
@@ -29,6 +31,7 @@ from functools import partial
 from importlib.util import find_spec
 from statistics import median, median_low
 
+from benchmarks.helpers.device_counts import DEVICE
 from benchmarks.helpers.processes import machine
 from benchmarks.real_size import arithmetic, daemons, life, threads
 from cli.local.daemons import interrupt_on_sigterm
@@ -36,11 +39,11 @@ from learner.kernels.loading import load
 
 PARTS = ("learner", "threads", "codecs", "daemons")
 LIFE = "life"
+GPU = "gpu"
 BOUNDED_WEIGHTS = 25_000_000  # in a smaller model, the costs of any process would dominate
 THREADED_WEIGHTS = 100_000_000  # in a smaller model, each message's fixed costs would dominate
-MAX_BYTES = (
-    26  # of memory for each weight: 20, and the 6 that a script keeps on a GPU if it has one
-)
+MAX_BYTES_BESIDE_GPU = 20  # of the host's memory for each weight
+MAX_BYTES = MAX_BYTES_BESIDE_GPU + 6  # a script on the CPU also has its sums and its correction
 
 
 def check(name: str, value: float, bound: float) -> bool:
@@ -141,12 +144,12 @@ def report_daemons(sizes: list[int], *, owners: int, mbit: float, exchanges: int
     ]
 
 
-def report_life(sizes: list[int]) -> list[bool]:
+def report_life(sizes: list[int], *, device: str, max_bytes: int) -> list[bool]:
     """Print the peak of each phase, for each size."""
     verdicts = []
     peaks_mb = []
     for weights in sizes:
-        run = life.measure(weights)
+        run = life.measure(weights, device=device)
         print(
             f"{weights / 1e6:g} million: {'one' if run.has_one_model else 'NOT ONE'} final model;"
             f" {run.disk_mb:.0f} MB of stored files at most"
@@ -158,9 +161,8 @@ def report_life(sizes: list[int]) -> list[bool]:
         peaks_mb.append(max(sum(parts.values()) for parts in run.peaks.values()))
     if len(sizes) > 1:
         further_bytes = 1e6 * (peaks_mb[-1] - peaks_mb[0]) / (sizes[-1] - sizes[0])
-        verdicts.append(
-            check("bytes for each further weight, at the peak", further_bytes, MAX_BYTES)
-        )
+        name = f"the host's bytes for each further weight on {device}, at the peak"
+        verdicts.append(check(name, further_bytes, max_bytes))
     return verdicts
 
 
@@ -171,7 +173,7 @@ def main(argv: list[str] | None = None) -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--only", nargs="+", choices=(*PARTS, LIFE), default=PARTS)
+    parser.add_argument("--only", nargs="+", choices=(*PARTS, LIFE, GPU), default=PARTS)
     parser.add_argument("--millions", nargs="+", type=float, default=[10, 25, 100])
     parser.add_argument("--mbit", type=float, default=100.0, help="of each upload")
     parser.add_argument("--owners", type=int, default=2, help="how many daemons train")
@@ -197,7 +199,9 @@ def main(argv: list[str] | None = None) -> int:
             sizes, owners=given.owners, mbit=given.mbit, exchanges=given.exchanges
         )
     if LIFE in given.only:
-        verdicts += report_life(sizes)
+        verdicts += report_life(sizes, device="cpu", max_bytes=MAX_BYTES)
+    if GPU in given.only:
+        verdicts += report_life(sizes, device=DEVICE, max_bytes=MAX_BYTES_BESIDE_GPU)
     return 0 if all(verdicts) else 1
 
 

@@ -4,7 +4,8 @@ The run has a fixed plan that streams. The owners begin with different weights, 
 and export the model while they train. Then one owner's daemon and script are killed, and come back.
 
 Memory counts if the system cannot drop it: the private memory of each process, and their shared
-segments. Cached files do not count, even while they are mapped.
+segments. Cached files do not count, even while they are mapped. A script on the simulated
+GPU counts with its peak so far, without the device's memory (`benchmarks.real_size.host_peak`).
 """
 
 from __future__ import annotations
@@ -20,11 +21,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks.helpers.processes import children
-from benchmarks.helpers.round_costs import LIMIT_S, field_mb, memory_mb
+from benchmarks.helpers.round_costs import LIMIT_S, field_mb, memory_mb, with_program
+from benchmarks.real_size import host_peak
 from cli.local.daemons import PeerFailed, end_process, local_peer, wait_until
 from gossipd.client import call
 
-SCRIPT = Path(__file__).with_name("life_script.py")
+SCRIPT = Path(__file__).resolve().with_name("life_script.py")
+SOURCE = SCRIPT.parents[2]
 ROUNDS = 20
 CHECKPOINT_EVERY = 6
 SAMPLE_S = 0.05
@@ -53,14 +56,18 @@ class _Owner:
         self.peer = stack.enter_context(local_peer(name, folder / name, flags, prefix=prefix))
         self.script: subprocess.Popen[bytes] | None = None
         self._stack = stack
+        self._device = "cpu"
         self._number = number
         self._status = folder / f"{name}.status"
         self._log = folder / f"{name}.log"
 
-    def start_script(self, weights: int) -> None:
+    def start_script(self, weights: int, device: str) -> None:
         self._status.unlink(missing_ok=True)
-        command = ["env", f"GOSSIPD_DATA_DIR={self.peer.data_dir}", sys.executable, "-P"]
-        command += map(str, (SCRIPT, weights, self._number, self._status))
+        command = [*with_program(SOURCE), f"GOSSIPD_DATA_DIR={self.peer.data_dir}", sys.executable]
+        if device != "cpu":
+            command[1:1] = host_peak.ENVIRONMENT
+        self._device = device
+        command += map(str, ("-P", SCRIPT, weights, self._number, self._status, device))
         with self._log.open("a") as log:
             self.script = subprocess.Popen(command, stdout=log, stderr=log)
         self._stack.callback(end_process, self.script)
@@ -79,11 +86,14 @@ class _Owner:
 
     def memory(self) -> Parts:
         """Raises OSError while a process starts or ends."""
-        if self.script is None or not (before := self._status.read_text()):
+        if self.script is None or not (status := self._status.read_text()):
             raise ProcessLookupError
         daemon = self.peer.process.pid
         parts = memory_mb(daemon, children(daemon), self.script.pid)
-        parts["script"] = max(0.0, parts["script"] - field_mb(before, "RssAnon"))
+        if self._device == "cpu":
+            parts["script"] = max(0.0, parts["script"] - field_mb(status, "RssAnon"))
+        else:
+            parts["script"] = int(status) / 1e6
         del parts["files"]
         return parts
 
@@ -128,8 +138,8 @@ class _Peaks:
         self.disk_mb = max(self.disk_mb, owner.disk_mb())
 
 
-def measure(weights: int) -> Life:
-    """Raises PeerFailed, TimeoutError."""
+def measure(weights: int, *, device: str) -> Life:
+    """`device` has the scripts' weights. Raises PeerFailed, TimeoutError."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="gossipd-")))
         first = _Owner(stack, folder, 0)
@@ -160,14 +170,14 @@ def measure(weights: int) -> Life:
         stack.enter_context(peaks.sampling())
         for owner in owners:
             owner.peer.approve()
-            owner.start_script(weights)
+            owner.start_script(weights, device)
         run_phase("start", lambda: has_reached(2))
         run_phase("training", lambda: has_reached(CHECKPOINT_EVERY + 2))
         run_phase("export", export)
         run_phase("training", lambda: has_reached(CHECKPOINT_EVERY + 4))
         owners[1].kill()
         owners[1] = _Owner(stack, folder, 1)
-        owners[1].start_script(weights)
+        owners[1].start_script(weights, device)
         run_phase("return", lambda: has_reached(ROUNDS - 4))
         run_phase("end", has_ended)
         run_phase("export", lambda: export(best=True))
