@@ -11,10 +11,14 @@ from torch import nn
 import gossipd
 from gossipd.script.guard.recovery import Recovery
 from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.model.buckets import PIECE_VALUES
+from gossipd.script.model.tensors import Tensors
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.segments import Segments
+from gossipd.script.turns.loan import Loans
+from gossipd.system.scratch import IN_MEMORY
 from learner.script.shared_model import SharedModel
 from tests.gossipd import streamed_script
 from tests.gossipd.conftest import LIMIT_S, LearnerThread
@@ -109,3 +113,20 @@ def test_the_guard_sets_a_model_and_its_momentum_aside_in_files(tmp_path, monkey
     assert sizes == [32, 32]
     assert model.weight[0].equal(1 - torch.arange(8.0) / 2)
     assert optimizer.state[model.weight]["momentum_buffer"][0].equal(torch.arange(8.0))
+
+
+@pytest.mark.parametrize("kernel", [1, 2])
+@pytest.mark.parametrize("order", [torch.contiguous_format, torch.channels_last])
+def test_a_loan_returns_the_change_of_a_tensor_with_several_pieces(order, kernel):
+    shape = (3, PIECE_VALUES // 2, kernel, kernel)
+    generator = torch.Generator().manual_seed(0)
+    own, joint = torch.randint(-9, 10, (2, *shape), generator=generator).float()
+    weight = nn.Parameter(own.clone(memory_format=order))
+    loans = Loans(Ranks())
+    vector = memoryview(joint.numpy()).cast("B")
+    loans.lend(Tensors({"weight": weight}, Ranks()), vector, IN_MEMORY, buffers=False)
+    assert weight.equal(joint)
+    weight.data += 0.5
+    loans.add_back()
+    is_own_zero = (own == 0) & (joint != 0)
+    assert weight.equal((own + 0.5).masked_fill(is_own_zero, 0))
