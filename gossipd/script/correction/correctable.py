@@ -18,20 +18,22 @@ from gossipd.system.machine import free_memory_bytes, usable_memory_bytes
 if TYPE_CHECKING:
     from torch import Tensor
 
-# The bytes that SCAFFOLD needs for each trained value beyond what dpsgd needs
-# (docs/measurements/speed.md): in the learner, and in the segments.
-LEARNER_BYTES = 14
-SEGMENT_BYTES = 8
-# The same in the script's process: for the sum of the gradients, for the correction, and at most
-# during one step for the lookahead and a copy of the weights.
+# All bytes that the daemon, the learner and the segments need for each trained value with SCAFFOLD
+# (docs/measurements/speed.md). The job and its plan are not known yet, so this is for whole models.
+# Streaming needs less.
+HOST_BYTES = 34
+# In the script's process: for the sum of the gradients, for the correction, and at most during one
+# step for the lookahead and a copy of the weights.
 SCRIPT_BYTES = 12
 # Temporary tensors need so many bytes for each value of the largest bucket, and of one lookahead.
 BUCKET_BYTES = 10
 PIECE_BYTES = 12
-# SCAFFOLD may take this fraction of a machine's or a GPU's total memory, and this fraction of the
-# memory that is free before the first step. Both are guesses: training needs the rest.
-MAX_MEMORY_FRACTION = 0.25
-MAX_FREE_FRACTION = 0.5
+# SCAFFOLD may take this fraction of a GPU's total memory, and this fraction of the memory that is
+# free there before the first step. Both are guesses: training needs the rest.
+MAX_GPU_FRACTION = 0.25
+MAX_FREE_GPU_FRACTION = 0.5
+# The same for the machine's free memory. The rest is for an overlap, and for the script's data.
+MAX_FREE_HOST_FRACTION = 0.75
 
 # By device: the bytes that an earlier check has accepted. When the script attaches again, these
 # bytes may be in use already, so they are not checked again.
@@ -66,11 +68,11 @@ def script_bytes(sizes: Sequence[int]) -> int:
 
 
 def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
-    """Say why SCAFFOLD's extra memory does not fit on some device, or return ''."""
+    """Say why SCAFFOLD's memory does not fit on some device, or return ''."""
     import torch
 
     values = sum(weight.numel() for weight in parameters)
-    needed = {torch.device("cpu"): (LEARNER_BYTES + SEGMENT_BYTES) * values}
+    needed = {torch.device("cpu"): HOST_BYTES * values}
     sizes_by_device: dict[Any, list[int]] = {}
     for weight in map(local_shard, parameters):
         # A single process on the CPU needs SCRIPT_BYTES only if the job has an overlap. That is not
@@ -89,11 +91,13 @@ def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
             free, total = torch.cuda.mem_get_info(device)
             # Memory that torch has reserved but does not use is available too.
             free += torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
+            limit = min(MAX_GPU_FRACTION * total, MAX_FREE_GPU_FRACTION * free)
         else:
             place = "machine"
             free = free_memory_bytes()
             total = usable_memory_bytes()
-        if size > min(MAX_MEMORY_FRACTION * total, MAX_FREE_FRACTION * free):
+            limit = MAX_FREE_HOST_FRACTION * min(free, total)
+        if size > limit:
             return (
                 f"there is too little memory: it would take {size / 1e9:.1f} of this {place}'s"
                 f" {total / 1e9:.0f} GB, of which {free / 1e9:.1f} are free"

@@ -373,6 +373,15 @@ def test_too_little_memory_is_a_reason_unless_the_script_has_its_share_already(m
     assert reasons[1:] == ["", ""]
 
 
+@pytest.mark.parametrize(("millions", "is_corrected"), [(300, True), (440, True), (450, False)])
+def test_a_large_model_is_corrected_if_its_whole_run_fits(monkeypatch, millions, is_corrected):
+    weights = [nn.Parameter(torch.zeros(()).expand(millions * 10**6))]
+    monkeypatch.setattr(correctable, "_granted_bytes", {})
+    monkeypatch.setattr(correctable, "usable_memory_bytes", lambda: 24 << 30)
+    monkeypatch.setattr(correctable, "free_memory_bytes", lambda: 20 * 10**9)
+    assert (why_not_corrected(Optimizers(sgd(weights)), weights) == "") is is_corrected
+
+
 def test_several_processes_correct_as_one():
     script = Path(__file__).with_name("corrected_processes.py")
     command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2"]
