@@ -29,6 +29,7 @@ from daemon.job.posting.attachments import STREAM as ATTACHMENTS
 from daemon.job.posting.attachments import Attachments, DownloadLocks
 from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, JobRejected
+from daemon.job.posting.consent import Intent
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.member_watch import MemberWatch
@@ -342,7 +343,7 @@ class LocalJob:
         self,
         job: Job,
         *,
-        is_repeat: bool = False,
+        intent: Intent = Intent.NEW,
         script: ScriptTraits | None = None,
         copy_of: str = "",
     ) -> PostedJob:
@@ -352,7 +353,6 @@ class LocalJob:
         posted job does not show which settings were left open, so `defaults.announce` tells the
         members that separately, as a `Choice`.
 
-        - `is_repeat`: the owner repeats the job on purpose.
         - `script`: given if this peer's script submits its fit of the template.
         - `copy_of`: the id of the version of which `job` is a copy. The copy is rejected if that
           version is no longer the current one.
@@ -388,7 +388,7 @@ class LocalJob:
             # `length_keys` says which settings of the run length the owner wrote. The members learn
             # that from the `Choice`, so the posted job goes without it.
             choice = replace(choice, length=written_length(template))
-            posted = await self._post(replace(job, length_keys=None), choice, is_repeat=is_repeat)
+            posted = await self._post(replace(job, length_keys=None), choice, intent)
             self.templates.on_submitted(posted, template)
             return posted
 
@@ -419,8 +419,8 @@ class LocalJob:
         self.templates.on_submitted(posted, template)
         return posted
 
-    async def _post(self, job: Job, choice: Choice, *, is_repeat: bool = False) -> PostedJob:
-        posted = await self.spreader.submit(job, is_repeat=is_repeat)
+    async def _post(self, job: Job, choice: Choice, intent: Intent = Intent.NEW) -> PostedJob:
+        posted = await self.spreader.submit(job, intent)
         self.defaults.announce(posted, choice)
         # If the exchange is all or nothing, all peers have the same model anyway.
         can_merge = job.trains and job.can_merge and not exchange_of(job).is_all_or_nothing

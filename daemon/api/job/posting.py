@@ -32,6 +32,7 @@ from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import MayNotSubmit
 from daemon.job.posting.board import JobRejected
+from daemon.job.posting.consent import Intent
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of
 from daemon.job.state.topics import GO_ON, PAUSE, STOP
@@ -404,7 +405,7 @@ async def post(
     job: LocalJob,
     settings: Job,
     *,
-    is_repeat: bool = False,
+    intent: Intent = Intent.NEW,
     script: ScriptTraits | None = None,
     copy_of: str = "",
     awaits_comparison: bool = False,
@@ -412,11 +413,10 @@ async def post(
     """Submit `settings` as the network's job, and return the answer with all hints for the user.
     Raises RpcError.
 
-    - `is_repeat`: the owner repeats the job on purpose.
     - `script`: given if this peer's script submits its fit of the template.
     - `copy_of`: the run of which the job is a copy. It is refused if that run is no longer current.
 
-    With `awaits_comparison` or `is_repeat`, it first waits for the comparison of the records, so
+    With `awaits_comparison` and for a repeat, it first waits for the comparison of the records, so
     that the answer can say whether the owner must approve them.
     """
     # Refuse a job that would freeze layers with random weights.
@@ -426,15 +426,16 @@ async def post(
     # The format in which tensors are sent. It has a `reason` if gossipd has chosen it.
     wire = job.spreader.wire_for(settings)
     try:
-        posted = await job.submit(settings, is_repeat=is_repeat, script=script, copy_of=copy_of)
+        posted = await job.submit(settings, intent=intent, script=script, copy_of=copy_of)
     except (MayNotSubmit, JobRejected) as error:
         raise refused(Message.of(error)) from None
     await note_run(job.config.peer_dir, settings.name, posted.run)
     answer: SubmittedJob = {"version": posted.version, "digest": posted.digest, "run": posted.run}
     # The job is submitted. The rest only adds hints to the answer.
+    waits = intent is Intent.REPEAT or awaits_comparison
     if job.board.withdrawal:
         answer["withdrawal"] = text_with_job(STILL_OUT, job.local.added_name)
-    elif approval := await _why_owner_is_asked(job, waits=is_repeat or awaits_comparison):
+    elif approval := await _why_owner_is_asked(job, waits=waits):
         answer["approval"] = text_with_job(approval, job.local.added_name)
     if request := job.extension.lower_threshold:
         answer["threshold"] = on_threshold(request)

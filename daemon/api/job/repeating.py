@@ -30,6 +30,7 @@ from daemon.api.job.posting import post
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.local_job import LocalJob
+from daemon.job.posting.consent import Intent
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.roster import Standing, min_sites, missing
 from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
@@ -112,7 +113,7 @@ async def begin(
     # If the owner has ordered the current run with `job.repeat`, the new version is a repeat too,
     # and so keeps the approval of the records.
     is_repeat = job.board.approval.repeat_of_owner == job.run
-    result = await _post_again(job, changed, is_repeat=is_repeat)
+    result = await _post_again(job, changed, Intent.REPEAT if is_repeat else Intent.NEW)
     return {**result, "without": list(left_out), "asks_again": asks_again}
 
 
@@ -172,7 +173,7 @@ async def repeat(
         settings = _for_peers(settings, len(trainers))
     training = replace(settings.training, start="continue" if continues else "fresh")
     settings = replace(settings, seed=next_seed(posted.run), training=training)
-    result = await _post_again(job, settings, is_repeat=True)
+    result = await _post_again(job, settings, Intent.REPEAT)
     exclude_sites(job, dropped_by_name, but=added_by_name)  # remembered for later repeats
     return {
         **result,
@@ -349,9 +350,9 @@ def _for_peers(settings: Job, count: int) -> Job:
     return replace(settings, training=replace(settings.training, min_peers=min_peers))
 
 
-async def _post_again(job: LocalJob, settings: Job, *, is_repeat: bool) -> ResubmittedJob:
+async def _post_again(job: LocalJob, settings: Job, intent: Intent) -> ResubmittedJob:
     return {
-        **await post(job, settings, is_repeat=is_repeat),
+        **await post(job, settings, intent=intent),
         "sites": list(settings.study.expected),
         "min_peers": settings.peers_needed,
         "fewest_sites": min_sites(settings),

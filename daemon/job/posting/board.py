@@ -23,7 +23,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from daemon.installation import UPGRADED, was_upgraded
-from daemon.job.posting.consent import Approval, why_asked
+from daemon.job.posting.consent import Approval, Intent, why_asked
 from daemon.job.posting.job_changes import changes_between
 from daemon.job.posting.owner_limits import OwnerLimits
 from daemon.job.posting.posted_job import PostedJob, digest_of
@@ -122,7 +122,7 @@ class JobBoard:
             version = 1
         return PostedJob(version, job, text=job.to_json(), proof=Proof())
 
-    def approval_by_submission(self, posted: PostedJob, *, is_repeat: bool = False) -> Approval:
+    def approval_by_submission(self, posted: PostedJob, intent: Intent = Intent.NEW) -> Approval:
         """Return the approval of a job that this peer's owner submits, before it is posted.
 
         A job can ask the sites to lower their threshold for small cells, and `lowered_for` records
@@ -132,11 +132,9 @@ class JobBoard:
 
         A job that gives away more gets no approval if the owner may not have meant that: it may be
         a copy of a version that waits for this reason, or come from a file without [privacy].
-
-        `is_repeat` is true if the owner submits the same job again on purpose (`job.repeat`).
         """
-        may_be_unmeant = self.weakening or self.protection.is_dropped_by(posted.job)
-        if may_be_unmeant and self._weakening_by(posted.job):
+        drops_unseen = intent is not Intent.REVIEWED and self.protection.is_dropped_by(posted.job)
+        if (self.weakening or drops_unseen) and self._weakening_by(posted.job):
             return self.approval
         requested_threshold = asked_threshold(posted.job)  # 0 if the job asks for none
         approves_lower_threshold = bool(requested_threshold)
@@ -152,7 +150,7 @@ class JobBoard:
             posted.run,
             posted.text,
             lowered_for=posted.run if approves_lower_threshold else "",
-            repeat_of_owner=posted.run if is_repeat else "",
+            repeat_of_owner=posted.run if intent is Intent.REPEAT else "",
             script=self.approval.script,
             script_run=self.approval.script_run,
         )

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 
 from daemon.job.posting.posted_job import PostedJob, digest_of
 from learner.job.defaults import is_fallback
@@ -25,6 +26,14 @@ from learner.job.reading import job_from_json
 from learner.job.settings import Job
 from learner.metadata.totals import asked_threshold, has_plain_totals, has_totals
 from learner.schema import as_table
+
+
+class Intent(Enum):
+    """What is known of an owner who submits a job."""
+
+    NEW = auto()
+    REPEAT = auto()  # repeats the job on purpose, with the data as they are today
+    REVIEWED = auto()  # has read and confirmed what changes from the current version
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,7 +34,7 @@ from daemon.job.posting.approval_keeper import ApprovalKeeper
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors, MayNotSubmit
 from daemon.job.posting.board import JobBoard, JobRejected
-from daemon.job.posting.consent import Approval, kind_of
+from daemon.job.posting.consent import Approval, Intent, kind_of
 from daemon.job.posting.member_versions import unknown_to
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.local_peer import LocalPeer
@@ -113,9 +113,8 @@ class JobSpreader:
             return None
         return size_bytes / min(speeds)
 
-    async def submit(self, job: Job, *, is_repeat: bool = False) -> PostedJob:
-        """Make `job` the network's job. `is_repeat` is true if the owner repeats the job on
-        purpose, with the data as they are today.
+    async def submit(self, job: Job, intent: Intent = Intent.NEW) -> PostedJob:
+        """Make `job` the network's job.
 
         Raises MayNotSubmit, JobRejected or StoreFailed; the current job then does not change.
         """
@@ -127,9 +126,9 @@ class JobSpreader:
         self.check_author()  # the current job may have become void; any job then replaces it
         self.check_neighbours(job)
         job = self.approval_keeper.with_smallest_group(job)
-        posted, approval = await self._sign_and_store(job, is_repeat)
+        posted, approval = await self._sign_and_store(job, intent)
         while not self.board.post(posted):  # a neighbour's job arrived meanwhile
-            posted, approval = await self._sign_and_store(job, is_repeat)
+            posted, approval = await self._sign_and_store(job, intent)
         self.board.approval = approval
         self.board.own_run = posted.run
         self._local.report("job.submitted", {"run": posted.run, "name": posted.job.name})
@@ -152,11 +151,11 @@ class JobSpreader:
                 " default"
             )
 
-    async def _sign_and_store(self, job: Job, is_repeat: bool) -> tuple[PostedJob, Approval]:
+    async def _sign_and_store(self, job: Job, intent: Intent) -> tuple[PostedJob, Approval]:
         unsigned = self.board.proposal(job)
         proof = self._authors.sign(unsigned.version, unsigned.text)
         posted = replace(unsigned, proof=proof)
-        approval = self.board.approval_by_submission(posted, is_repeat=is_repeat)
+        approval = self.board.approval_by_submission(posted, intent)
         entries = _job_entries(posted, own=True) | _approval_entries(approval)
         entries |= self.approval_keeper.entries_for_submission(posted)
         # Write durably. If a power cut lost the job, neighbours would return it with this peer's

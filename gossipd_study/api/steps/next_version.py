@@ -3,7 +3,8 @@
 Rules kept here:
 - it is posted like any other version, so each site's approval, privacy budget and comparison of
   records apply as they do to a repeat;
-- the founder's review has any change of the founder's own records, so the founder is asked once;
+- the founder's review has any change of the founder's own records or protection, so the founder is
+  asked once;
 - it has another seed and starts from fresh weights, for the reasons in `daemon.api.job.repeating`;
 - once a site is invited the job keeps its name, under which the sites store their matchings;
 - a dropped site's invitation is cancelled, and no repeat takes that site back unasked;
@@ -26,6 +27,7 @@ from daemon.control.errors import refused
 from daemon.identity.renewal import take_site
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobRejected
+from daemon.job.posting.consent import Intent
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.state.messages import Proof
@@ -171,7 +173,7 @@ async def _post_amendment(node: Node, job: LocalJob, amended: Job) -> None:
     try:
         if drops_masks:
             _reconfigure(node, requires_masks=False)
-        await post(job, amended)
+        await post(job, amended, intent=Intent.REVIEWED)
     except Exception:
         if drops_masks:
             _reconfigure(node, requires_masks=True)

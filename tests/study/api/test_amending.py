@@ -118,6 +118,7 @@ async def test_budgets_add_up_and_dropping_the_noise_is_asked(open_study):
         assert (await south.runs())[1]["answer"]
         await south.approve(later=True)
         await north.amend(epsilon=0)
+        assert not north.peer.job.board.unapproved  # the founder's review has named it
         assert "privacy is turned off" in (await south.call("steps.approval"))["changes"][0]
 
 
@@ -137,6 +138,7 @@ async def test_a_masked_study_goes_on_after_losing_one_of_three_sites(open_study
 
         sites = ["North", "South", "East"] if is_replaced else ["North", "South"]
         await north.amend(sites=sites, secure_aggregation=is_replaced)
+        assert not north.peer.job.board.unapproved
         terms = await south.call("steps.approval")
         assert ("East is new" if is_replaced else "is turned off") in terms["changes"][0]
         assert "West. Subtracting the two runs" in " ".join(terms["warnings"])
@@ -271,7 +273,7 @@ class PowerCut(BaseException):
 
 @pytest.mark.parametrize("cause", ["operator", "summing", "refusal", "crash"])
 async def test_an_amendment_that_is_not_posted_leaves_the_data(open_study, monkeypatch, cause):
-    async def fail(job, amended):
+    async def fail(job, amended, intent):
         raise PowerCut if cause == "crash" else refused("no")
 
     async with open_study() as study:
