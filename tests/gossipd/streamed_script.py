@@ -1,7 +1,7 @@
 """One training in several forms, which must all end with the same model while it is streamed.
 
-For torchrun, the arguments are the form and a file for the weights. A form that ends with "apart"
-has its second process on another machine.
+For torchrun, the arguments are the form, a file for the weights, and perhaps the step of an edit. A
+form that ends with "apart" has its second process on another machine.
 """
 
 import sys
@@ -16,8 +16,8 @@ from gossipd.script.transport import common_memory
 from gossipd.script.transport.fragments import Fragments
 
 
-def train(form, device="cpu"):
-    """Each fragment begins or ends within the second convolution."""
+def train(form, device="cpu", edited_at=None):
+    """Each fragment begins or ends within the second convolution, which is the edited one."""
     torch.manual_seed(0)
     layers = [nn.Conv2d(2, 6, 3), nn.Tanh(), nn.Conv2d(6, 7, 3), nn.Flatten(), nn.Linear(7, 3)]
     model = nn.Sequential(*layers).to(device)
@@ -42,6 +42,9 @@ def train(form, device="cpu"):
         loss.backward()
         optimizer.step()
         optimizer.zero_grad()
+        if peer.steps_done == edited_at:
+            with torch.no_grad():
+                layers[2].weight.neg_()
         peer.step(loss=loss)
     weights = (getattr(weight, "full_tensor", weight.detach)() for weight in model.parameters())
     return torch.cat([weight.detach().cpu().flatten() for weight in weights])
@@ -66,5 +69,6 @@ if __name__ == "__main__":
     if is_apart and distributed.get_rank():
         common_memory.BOOT_ID = Path(__file__)
     written = count_written_values()
-    torch.save((train(form), sum(written)), f"{sys.argv[2]}-{distributed.get_rank()}")
+    weights = train(form, "cpu", *map(int, sys.argv[3:]))
+    torch.save((weights, sum(written)), f"{sys.argv[2]}-{distributed.get_rank()}")
     distributed.destroy_process_group()

@@ -248,3 +248,42 @@ def test_a_script_with_arrays_goes_on_after_a_streamed_entry(learner, training):
     assert learner.ask(RunLocal(2, turn=Turn()))[0].steps == STEPS
     learner.finish()
     script.ended()
+
+
+def editing(edit, *, at):
+    """Return a script whose 4 layers each fill a fragment. It takes small random steps."""
+
+    def train():
+        random = torch.Generator().manual_seed(0)
+        weights = nn.ParameterList(torch.ones(20, 10) for _ in range(4))
+        optimizer = torch.optim.SGD(weights.parameters(), 0.001)
+        peer = gossipd.attach(weights, optimizer)
+        while not peer.finished:
+            for weight in weights:
+                weight.grad = torch.randn(20, 10, generator=random)
+            optimizer.step()
+            if peer.steps_done in at:
+                for weight in weights:
+                    edit(weight.data)
+            peer.step()
+        return torch.stack(list(weights)).detach()
+
+    return train
+
+
+@pytest.mark.parametrize("step", [11, 12, 18, 19, 21, 24, 39])
+@pytest.mark.parametrize("rows", [slice(None), slice(3, 4)], ids=["all rows", "one row"])
+def test_an_edit_reaches_every_fragment(folder, training, step, rows):
+    script = editing(lambda weight: weight[rows].mul_(-2), at=[step])
+    weights, joint = final_model(folder, training, script, algorithm="dpsgd")
+    expected = torch.ones(4, 20, 10)
+    expected[:, rows] = -2
+    assert weights.flatten().equal(joint)
+    assert (weights - expected).abs().max() < 0.1
+
+
+def test_what_a_script_does_after_each_step_is_no_edit(folder, training, monkeypatch):
+    script = editing(lambda weight: weight.mul_(0.9), at=range(40))
+    weights, _ = final_model(folder, training, script, algorithm="dpsgd")
+    monkeypatch.setattr("gossipd.script.transport.fragments.edited_tensors", lambda *_: set())
+    assert weights.equal(final_model(folder, training, script, algorithm="dpsgd")[0])

@@ -74,6 +74,22 @@ def final_model(folder, training, train, **options):
         learner.close()
 
 
+def train_in_two_processes(folder, form, *arguments):
+    command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2"]
+    command += [streamed_script.__file__, form, str(folder / "weights"), *arguments]
+    subprocess.run(command, env={**os.environ, "OMP_NUM_THREADS": "1"}, check=True)
+    return [torch.load(folder / f"weights-{rank}") for rank in range(2)]
+
+
+@pytest.mark.parametrize("form", ["ddp", "fsdp", "fsdp apart"])
+def test_all_processes_keep_an_edit_in_flight(folder, training, form):
+    """The edit changes the sign of weights whose mean magnitude is 0.07."""
+    plain, _ = final_model(folder, training, lambda: streamed_script.train("plain", edited_at=36))
+    results, _ = final_model(folder, training, lambda: train_in_two_processes(folder, form, "36"))
+    for model, _ in results:
+        assert (model - plain).abs().max() < 0.03
+
+
 @pytest.mark.parametrize("form", ["channels_last", "ddp", "fsdp", "ddp apart", "fsdp apart"])
 def test_a_tensor_is_cut_alike_in_any_order_and_in_shards(folder, training, form):
     plain, joint = final_model(folder, training, lambda: streamed_script.train("plain"))
@@ -82,10 +98,7 @@ def test_a_tensor_is_cut_alike_in_any_order_and_in_shards(folder, training, form
     def train():
         if form == "channels_last":
             return [(streamed_script.train(form), 0)]
-        command = [sys.executable, "-m", "torch.distributed.run", "--standalone"]
-        command += ["--nproc-per-node=2", streamed_script.__file__, form, str(folder / "weights")]
-        subprocess.run(command, env={**os.environ, "OMP_NUM_THREADS": "1"}, check=True)
-        return [torch.load(folder / f"weights-{rank}") for rank in range(2)]
+        return train_in_two_processes(folder, form)
 
     results, _ = final_model(folder, training, train)
     models, written = zip(*results, strict=True)

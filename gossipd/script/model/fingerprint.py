@@ -142,13 +142,13 @@ def have_equal_values(tensors: Iterable[Tensor], others: Iterable[Tensor]) -> bo
     return not any(_differs(a, b) for a, b in pairs if a.numel() and a.shape == b.shape)
 
 
-def sample_of(tensor: Tensor) -> Tensor:
-    """Return evenly spread values of this process's shard. The result may be a view."""
+def sample_of(tensor: Tensor, count: int = SAMPLE_VALUES) -> Tensor:
+    """Return about `count` evenly spread values of this process's shard, perhaps as a view."""
     import torch
 
     values = plain(local_shard(tensor))
     # An odd stride does not stay in the same columns of a matrix whose width is a power of two.
-    stride = values.numel() // SAMPLE_VALUES | 1
+    stride = values.numel() // count | 1
     if values.is_contiguous():
         return values.view(-1)[::stride]
     return values.take(torch.arange(0, values.numel(), stride, device=values.device))

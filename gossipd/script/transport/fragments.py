@@ -5,6 +5,7 @@ segment `model` always has the joint model, and the script's own weights differ 
 
 Rules kept here:
 - a weight that the script has set to zero while its fragment was in flight stays zero;
+- a tensor that it has edited in flight keeps its values (`gossipd.script.model.flight_edits`);
 - a buffer keeps what it has gathered in flight, as after any overlap;
 - a leg works only on its fragment. So streaming costs a script no more than one exchange a turn;
 - each weight comes down from a device once. In a script of one process, the next steps do not
@@ -18,6 +19,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from gossipd.script.model.buckets import COPY_VALUES, Bucket, Downloads, batches, norms
+from gossipd.script.model.flight_edits import Sample, edited_tensors, take_samples
 from gossipd.script.model.pieces import Piece, Range, pieces_in
 from gossipd.script.model.shares import Shares
 from gossipd.script.model.tensors import Ranges, Tensors, dimension, local_shard
@@ -50,6 +52,7 @@ class Fragments:
         self._in_flight: Leg | None = None
         # For each piece in flight: where it was zero when it left; None for nowhere.
         self._sent_zeros: list[Tensor | None] = []
+        self._sent_samples: list[Sample] = []
 
     def weights_beginning_in(self, part: Range) -> list[Tensor]:
         """Return the parameters whose first value is in a range."""
@@ -68,12 +71,13 @@ class Fragments:
         area = None if self.areas is None else self.areas.values
         downloads.start(self._outgoing(pieces, area), self._write_values)
         self._in_flight = leg
+        self._sent_samples = self._samples(pieces, leg.weights)
         self._sent_zeros = [None] * len(pieces)
         for bucket, _, numbers, zeros in _zeros_in(pieces):
             for number, mask in zip(numbers, bucket.views(zeros), strict=True):
                 self._sent_zeros[number] = mask
 
-    def load(self, changed: Ranges) -> list[Range]:
+    def load(self, changed: Ranges, *, keeps_edits: bool) -> list[Range]:
         """Overwrite these ranges by the joint model's, and return those that have weights. A script
         that has missed entries gets several fragments at once."""
         segments = self._first_segments
@@ -85,7 +89,7 @@ class Fragments:
             if start < self._trained:
                 weights.append((start, min(stop, self._trained)))
                 is_result = leg is not None and leg.weights == weights[-1]
-                self._load_weights(weights[-1], is_result=is_result)
+                self._load_weights(weights[-1], is_result=is_result, keeps_edits=keeps_edits)
             if stop <= max(start, self._trained):
                 continue
             buffers = max(start, self._trained), stop
@@ -130,10 +134,25 @@ class Fragments:
             if (pair := self.shares.outgoing(piece, values, flat)) is not None:
                 yield pair
 
+    def _samples(self, pieces: list[Piece], part: Range) -> list[Sample]:
+        weights = self._tensors.current_parameters()
+        numbers = {id(weight): number for number, weight in enumerate(weights)}
+        return take_samples(
+            (numbers[id(piece.weight)], values, joint)
+            for piece in pieces
+            for values, joint in self._outgoing([piece], self._joint_from(part))
+        )
+
+    def _edited(self, pieces: list[Piece], part: Range) -> set[int]:
+        """Return the ids of the weights that the script has edited in flight."""
+        weights = self._tensors.current_parameters()
+        numbers = edited_tensors(self._sent_samples, self._samples(pieces, part), self._ranks)
+        return {id(weights[number]) for number in numbers}
+
     def _write_values(self, pairs: Iterable[tuple[Tensor, Tensor]]) -> None:
         self.has_moved |= self._tensors.write_all(pairs, is_loaded=True)
 
-    def _load_weights(self, part: Range, *, is_result: bool) -> None:
+    def _load_weights(self, part: Range, *, is_result: bool, keeps_edits: bool) -> None:
         import torch
 
         pieces = self._pieces(part)
@@ -143,11 +162,14 @@ class Fragments:
                 sent_zeros = [self._sent_zeros[number] for number in numbers]
                 pruned.append((bucket, shards, zeros > bucket.gather(sent_zeros, torch.bool)))
 
+        edited = self._edited(pieces, part) if is_result and keeps_edits else set()
+
         def results() -> Iterator[tuple[Tensor, Tensor]]:
             source = self._joint_from(part)
             for piece, values in self.shares.incoming(pieces, source, torch.float32):
                 local = local_shard(piece.values)
-                yield local, piece.merged(local, values).float()
+                if id(piece.weight) not in edited:
+                    yield local, piece.merged(local, values).float()
 
         self._tensors.load_shards(results())
         for bucket, shards, is_pruned in pruned:

@@ -79,6 +79,7 @@ class Handover:
         self._fragments: Fragments | None = None  # of the attachment, if it can stream
         self._judges_fragment = False  # false if the guard has to look at all weights
         self._arrived: list[Range] = []  # the weights that were overwritten since the last turn
+        self._guard_changes_at_leaving = 0  # `guard.changes` when the last fragment left
         self.loaded = Fingerprint()
         """The trained weights as gossipd has last loaded them."""
         self.reload_final: Callable[[], None] | None = None
@@ -207,6 +208,7 @@ class Handover:
         fragments = self._streamed
         buffers = attachment.welcome.exchanges_buffers
         fragments.write(self.leg, downloads, ends=ends, buffers=buffers)
+        self._guard_changes_at_leaving = self.guard.changes
         if correction is None:
             return False
         assert isinstance(correction, GradientCorrection)
@@ -323,8 +325,10 @@ class Handover:
 
     def apply_fragments(self, changed: Ranges) -> None:
         """Overwrite these ranges of the script's weights by the joint model's."""
+        # Weights that the guard has restored would look like an edit.
+        keeps_edits = self.guard.changes == self._guard_changes_at_leaving
         with self.mistakes.mixing(), moving_along(self._optimizers):
-            self._arrived += self._streamed.load(changed)
+            self._arrived += self._streamed.load(changed, keeps_edits=keeps_edits)
 
     def lend_joint_model(self, attachment: Attachment) -> None:
         """Load the joint model until `end_loan` (`gossipd.script.turns.loan`)."""
