@@ -41,7 +41,7 @@ COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.HashModel: Session.hash_model,
     messages.Import: Session.import_model,
     messages.SaveCheckpoint: Session.save,
-    messages.CheckCheckpoint: Session.check_checkpoint,
+    messages.CheckFile: Session.check_file,
     messages.AwaitScript: Session.await_script,
     messages.TellScript: Session.tell_script,
     messages.ScheduleNoise: Session.schedule_noise,

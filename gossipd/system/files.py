@@ -287,18 +287,6 @@ def changed_ns(path: Path, status: os.stat_result) -> int:
         return status.st_ctime_ns
 
 
-def system_error(number: int) -> OSError:
-    """Return the OSError for a native error number (errno, or a Windows error code), such as a
-    library written in Rust reports.
-    """
-    if sys.platform == "win32":
-        import ctypes
-
-        return ctypes.WinError(number)
-    else:
-        return OSError(number, os.strerror(number))
-
-
 def read_only_uri(database: Path) -> str:
     """Return the URI with which SQLite opens a database only to read it."""
     location = database.absolute().as_uri().removeprefix("file://")

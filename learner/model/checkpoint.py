@@ -1,10 +1,9 @@
 """Writes checkpoints and exported models as safetensors files, and loads the newest checkpoint.
 
 Rules kept here:
-- a file is written atomically (`whole_path`), so `kill -9` or a power cut at any instant leaves the
-  old file or the new one;
+- a file is written atomically (`learner.model.new_file`);
 - tensors on the CPU are written without a copy in memory. Those of another device are copied to the
-  CPU, for a checkpoint piece by piece, so that no file depends on devices;
+  CPU piece by piece, so that no file depends on devices;
 - the two newest checkpoints are kept; a damaged one (its header or a checksum does not fit) is
   skipped with a warning, and the older one is used;
 - nothing is ever unpickled: numbers are JSON in the metadata, tensors raw bytes.
@@ -13,14 +12,10 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
-import errno
 import hashlib
 import json
-import os
-import re
-import stat
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -32,9 +27,7 @@ from torch import Tensor, nn
 
 from gossipd.inputs.metadata_keys import METADATA
 from gossipd.messages import Message, Remedy
-from gossipd.system.files import MAPPING_HOLDS_FILE, system_error, whole_path
-from gossipd.system.private import open_private
-from learner.errors import LearnerError
+from gossipd.system.files import MAPPING_HOLDS_FILE
 from learner.metadata import checkpoint_contents
 from learner.metadata.checkpoint_contents import CHECKSUMS, MODEL_ONLY
 from learner.metadata.checkpoint_metadata import (
@@ -46,14 +39,11 @@ from learner.metadata.checkpoint_metadata import (
     parse_checkpoint_metadata,
 )
 from learner.metadata.model_hash import UNHASHED, model_sha256
-from learner.model.fragments import Ranges
-from learner.model.piecewise_file import PiecewiseFile
+from learner.model.new_file import NewFile
 from learner.model.trained_part import own_state
 
 KEPT = 2  # the number of checkpoints that stay in a folder
-METADATA_KEY = '"__metadata__":'  # as it appears in the JSON text of a file's header
 MAX_CRC = 2**32 - 1
-_NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,42 +57,51 @@ class Checkpoint:
     is_model_only: bool = False  # true if the algorithm's and the optimizer's state was removed
 
 
-class NewCheckpoint:
-    """A checkpoint that is being written, and will be the newest in its folder. Its tensors must
-    not change until their values are written."""
+class NewCheckpoint(NewFile):
+    """A checkpoint that is being written, and will be the newest in its folder."""
 
-    def __init__(self, directory: Path, checkpoint: Checkpoint) -> None:
-        """Delete old temporary files, and begin a new one. Raises LearnerError (disk)."""
+    is_private = True
+
+    def __init__(
+        self, directory: Path, checkpoint: Checkpoint, *, in_use: Container[Path] = ()
+    ) -> None:
+        """Delete the temporary files that are not `in_use`, and begin a new one."""
         self._text = checkpoint.metadata.to_json()
         self._meaning = checkpoint.meaning
         self._forms = {name: _form(tensor) for name, tensor in checkpoint.tensors.items()}
-        with _explaining_errors(directory), contextlib.ExitStack() as stack:
-            directory.mkdir(parents=True, exist_ok=True)
-            _delete(directory.glob(".*"))  # of this module or of safetensors
-            self.path = directory / f"checkpoint-{_newest_number(directory) + 1:08d}.safetensors"
-            temporary = stack.enter_context(whole_path(self.path, unfinished=_temporary(self.path)))
-            open(temporary, "xb", opener=open_private).close()
-            longest = self._metadata(dict.fromkeys(self._forms, MAX_CRC))
-            self._file = PiecewiseFile(temporary, checkpoint.tensors, longest)
-            self._renaming = stack.pop_all()
-
-    def write_values(self, ranges: Ranges | None) -> None:
-        """As `PiecewiseFile.write_values`. Another thread may be in `complete` meanwhile."""
-        self._file.write_values(ranges)
+        self._in_use = in_use
+        self._folder = directory
+        with self._explaining_errors():
+            path = directory / f"checkpoint-{_newest_number(directory) + 1:08d}.safetensors"
+        longest_metadata = self._metadata_with(dict.fromkeys(self._forms, MAX_CRC))
+        super().__init__(path, checkpoint.tensors, longest_metadata)
 
     def complete(self) -> None:
-        """Write the rest, and delete older checkpoints. Raises LearnerError (disk) if it cannot be
-        written; earlier checkpoints are then kept."""
-        with _explaining_errors(self.path.parent), self._renaming:
-            self._file.write_header(self._metadata(self._file.checksums()))
-        _delete(checkpoint_files(self.path.parent)[KEPT:])
+        """Write the rest. Older checkpoints are deleted only if that succeeds."""
+        super().complete()
+        _delete(checkpoint_files(self._folder)[KEPT:])
 
-    def _metadata(self, crcs: Mapping[str, int]) -> dict[str, str]:
+    def _prepare_folder(self) -> None:
+        self._folder.mkdir(parents=True, exist_ok=True)
+        _delete(path for path in self._folder.glob(".*") if path not in self._in_use)
+
+    def _write_rest(self) -> None:
+        self.contents.write_header(self._metadata_with(self.contents.checksums()))
+
+    def _metadata_with(self, crcs: Mapping[str, int]) -> dict[str, str]:
         checksums = _checksums(self._text, self._forms, crcs)
         metadata = {"gossipd": self._text, CHECKSUMS: json.dumps(checksums)}
         if self._meaning:
             metadata[MEANING] = json.dumps(self._meaning)
         return metadata
+
+    def _failure(self, reason: str) -> Message:
+        return Message(
+            f"checkpoint not written to {self._folder}: {reason}",
+            "any training goes on, but this model is only in memory",
+            Remedy("save it on another disk: gossipctl model export FILE", page=""),
+            Remedy("the checkpoints of earlier runs can go: gossipctl model list", page=""),
+        )
 
 
 def save(directory: Path, checkpoint: Checkpoint) -> Path:
@@ -112,30 +111,10 @@ def save(directory: Path, checkpoint: Checkpoint) -> Path:
     return file.path
 
 
-@contextlib.contextmanager
-def _explaining_errors(directory: Path) -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise LearnerError(
-            "disk",
-            Message(
-                f"checkpoint not written to {directory}: {_reason(error)}",
-                "any training goes on, but this model is only in memory",
-                Remedy("save it on another disk: gossipctl model export FILE", page=""),
-                Remedy("the checkpoints of earlier runs can go: gossipctl model list", page=""),
-            ),
-        ) from error
-
-
 def _delete(paths: Iterable[Path]) -> None:
     for path in paths:
         with contextlib.suppress(OSError):  # a file that cannot be removed only costs space
             path.unlink()
-
-
-def _temporary(path: Path) -> Path:
-    return path.with_name(f".{path.name}.{os.getpid()}.tmp")
 
 
 def load_newest(
@@ -162,24 +141,41 @@ def export(path: Path, model: nn.Module, description: Mapping[str, Any] | None =
 
     Tied tensors are written under each of their names. Raises LearnerError (disk).
     """
-    return export_tensors(path, own_state(model), description, more=_unhashed_metadata(model))
+    file = NewFile(path, *export_contents(model, description))
+    file.complete()
+    return file.contents.size_bytes
+
+
+def export_contents(
+    model: nn.Module, description: Mapping[str, Any] | None
+) -> tuple[dict[str, Tensor], dict[str, str]]:
+    """Return the tensors and the metadata that `export` writes."""
+    metadata = _export_metadata(description)
+    if names := _unhashed(model):
+        metadata[UNHASHED] = json.dumps(names)
+    return _tensors_in(own_state(model)), metadata
 
 
 def exported_bytes(model: nn.Module, description: Mapping[str, Any]) -> bytes:
     """Return the file that `export` would write. That takes memory for a copy of the model."""
-    tensors = {name: value for name, value in own_state(model).items() if isinstance(value, Tensor)}
-    metadata = {"format": "pt", METADATA: json.dumps(description), **_unhashed_metadata(model)}
+    tensors, metadata = export_contents(model, description)
     return safetensors.torch.save(_without_overlaps(tensors), metadata)
+
+
+def _tensors_in(state: Mapping[str, Any]) -> dict[str, Tensor]:
+    return {name: value for name, value in state.items() if isinstance(value, Tensor)}
+
+
+def _export_metadata(description: Mapping[str, Any] | None) -> dict[str, str]:
+    metadata = {"format": "pt"}
+    if description:
+        metadata[METADATA] = json.dumps(description)
+    return metadata
 
 
 def _unhashed(model: nn.Module) -> tuple[str, ...]:
     """Name the tensors that the model's hash leaves out. Only a script's model has any."""
     return tuple(vars(model).get("unhashed", ()))
-
-
-def _unhashed_metadata(model: nn.Module) -> dict[str, str]:
-    names = _unhashed(model)
-    return {UNHASHED: json.dumps(names)} if names else {}
 
 
 def sha256(model: nn.Module) -> str:
@@ -194,19 +190,10 @@ def sha256(model: nn.Module) -> str:
 
 
 def export_tensors(
-    path: Path,
-    state: Mapping[str, Any],
-    description: Mapping[str, Any] | None,
-    *,
-    more: Mapping[str, str] | None = None,
-) -> int:
-    """Like `export`, but for a state_dict. `more` has further entries for the file's metadata."""
-    tensors = {name: tensor for name, tensor in state.items() if isinstance(tensor, Tensor)}
-    try:
-        metadata = {METADATA: json.dumps(description)} if description else {}
-        return _write(path, tensors, {"format": "pt", **metadata, **(more or {})})
-    except OSError as error:
-        raise LearnerError("disk", f"model not written to {path}: {_reason(error)}") from error
+    path: Path, state: Mapping[str, Any], description: Mapping[str, Any] | None
+) -> None:
+    """Like `export`, but for a state_dict."""
+    NewFile(path, _tensors_in(state), _export_metadata(description)).complete()
 
 
 def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
@@ -282,22 +269,6 @@ def _newest_number(directory: Path) -> int:
     return max(map(number, checkpoint_files(directory)), default=0)
 
 
-def _write(path: Path, tensors: dict[str, Tensor], metadata: dict[str, str]) -> int:
-    """Write a safetensors file atomically, and return its size in bytes. Raises OSError, and then
-    leaves no file behind.
-    """
-    with whole_path(path, unfinished=_temporary(path)) as temporary:
-        # safetensors ignores the umask. So create an empty file first, to learn which permissions
-        # a new file gets, and set these after safetensors has written it.
-        temporary.open("xb").close()
-        permissions = stat.S_IMODE(temporary.stat().st_mode)
-        _save_file(_without_overlaps(tensors), temporary, metadata)
-        _sort_metadata(temporary)
-        with contextlib.suppress(PermissionError):  # in a sandbox or on FAT, the file stays private
-            temporary.chmod(permissions)
-        return temporary.stat().st_size
-
-
 def _without_overlaps(tensors: dict[str, Tensor]) -> dict[str, Tensor]:
     """Copy the tensors that overlap, such as tied ones, because safetensors refuses them. Separate
     parts of one vector are not copied."""
@@ -309,38 +280,3 @@ def _without_overlaps(tensors: dict[str, Tensor]) -> dict[str, Tensor]:
         else:
             end = tensor.data_ptr() + tensor.nbytes
     return separate
-
-
-def _save_file(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str]) -> None:
-    """Call safetensors' `save_file`, and convert its errors to OSError. safetensors gives the
-    system's error number only in the text of its exception.
-    """
-    try:
-        safetensors.torch.save_file(tensors, path, metadata)
-    except safetensors.SafetensorError as error:
-        match = re.search(r"os error (\d+)", str(error))
-        if match is None:
-            raise OSError(str(error)) from error
-        raise system_error(int(match[1])) from error
-
-
-def _sort_metadata(path: Path) -> None:
-    """Sort the header's metadata, so that equal models give equal files. safetensors writes them in
-    a random order."""
-    with path.open("r+b") as file:
-        size = int.from_bytes(file.read(PREFIX_BYTES), "little")
-        text = file.read(size).decode()
-        begin = text.find(METADATA_KEY) + len(METADATA_KEY)
-        metadata, end = json.JSONDecoder().raw_decode(text, begin)
-        ordered = json.dumps(metadata, sort_keys=True, ensure_ascii=False, separators=(",", ":"))
-        # The header must keep its length. It would not if safetensors escapes a character in
-        # another way, and then it stays unsorted.
-        if len(ordered) == end - begin:
-            file.seek(PREFIX_BYTES)
-            file.write(f"{text[:begin]}{ordered}{text[end:]}".encode())
-
-
-def _reason(error: OSError) -> str:
-    if error.errno in _NO_SPACE:
-        return f"there is no space left ({error.strerror})"
-    return error.strerror or str(error)

@@ -36,10 +36,10 @@ class _Piece:
     """Some successive values of a tensor."""
 
     values: Tensor | None  # a view; None once it is written
-    start: int  # its first index in the flat tensor
+    start: int  # its first index in the model's vector
     stop: int
     offset: int  # in the file's values, in bytes
-    is_whole: bool  # whether its tensor has no other piece
+    is_apart: bool  # whether it has no place in that vector, so that any command may change it
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def is_in(self, ranges: Ranges) -> bool:
@@ -50,9 +50,19 @@ class PiecewiseFile:
     """The contents of the file at `path`, which must exist."""
 
     def __init__(
-        self, path: Path, tensors: Mapping[str, Tensor], longest_metadata: Mapping[str, str]
+        self,
+        path: Path,
+        tensors: Mapping[str, Tensor],
+        longest_metadata: Mapping[str, str] | None,
+        *,
+        vector: Tensor | None = None,
     ) -> None:
-        """The header gets the room that `longest_metadata` needs. Raises OSError."""
+        """The header gets the room that `longest_metadata` needs. With None, the file has only the
+        values. Raises OSError.
+
+        With the model's `vector`, the tensors are its parts, or apart from it. Without it, each
+        tensor of several pieces has that vector's indices, as in a checkpoint.
+        """
         self._path = path
         self._entries: dict[str, object] = {}
         self._spans: dict[str, range] = {}  # of each tensor's bytes
@@ -61,16 +71,24 @@ class PiecewiseFile:
         offset = 0
         # Wide types come first, so that all values are aligned.
         for name in sorted(tensors, key=lambda name: (-tensors[name].itemsize, name)):
-            self._add(name, tensors[name], offset)
+            self._add(name, tensors[name], offset, vector)
             offset += tensors[name].nbytes
         self._pieces.sort(key=lambda piece: piece.start)  # the order in which fragments change
-        header_bytes = len(self._header(longest_metadata))
-        self._header_bytes = header_bytes + -header_bytes % ALIGNMENT_BYTES
+        self._values_offset = 0
+        if longest_metadata is not None:
+            header_bytes = len(self._header(longest_metadata))
+            self._values_offset = PREFIX_BYTES + header_bytes + -header_bytes % ALIGNMENT_BYTES
+        self.size_bytes = self._values_offset + offset
         if offset >= MIN_SPARSE_BYTES:
             with path.open("r+b") as file:
                 allow_gaps(file.fileno())
 
-    def _add(self, name: str, tensor: Tensor, offset: int) -> None:
+    @property
+    def written_bytes(self) -> int:
+        unwritten = [piece.values for piece in self._pieces]
+        return self.size_bytes - sum(values.nbytes for values in unwritten if values is not None)
+
+    def _add(self, name: str, tensor: Tensor, offset: int, vector: Tensor | None) -> None:
         self._spans[name] = range(offset, offset + tensor.nbytes)
         self._entries[name] = {
             "dtype": _name_of(tensor.dtype),
@@ -78,23 +96,24 @@ class PiecewiseFile:
             "data_offsets": [offset, offset + tensor.nbytes],
         }
         flat = tensor.detach().contiguous().view(-1)
+        first = _first_index(flat, vector)
         for start in range(0, len(flat), PIECE_VALUES):
             values = flat[start : start + PIECE_VALUES]
             place = offset + start * flat.itemsize
-            is_whole = len(values) == len(flat)
-            self._pieces.append(_Piece(values, start, start + len(values), place, is_whole))
+            index = (first or 0) + start
+            self._pieces.append(_Piece(values, index, index + len(values), place, first is None))
 
     def write_values(self, ranges: Ranges | None = None) -> None:
         """Write all values that are not written yet. With `ranges`, write only these indices of the
-        large tensors, and the small tensors. They may be changed afterwards.
+        model's vector, and the tensors that are apart from it. They may be changed afterwards.
 
-        An error does not concern a caller who only wants to change them, so `checksums` raises it.
+        `complete_values` raises any error, which does not concern a caller who only changes them.
         """
         pieces = [
             piece
             for piece in self._pieces
             if piece.values is not None
-            and (ranges is None or piece.is_whole or piece.is_in(ranges))
+            and (ranges is None or piece.is_apart or piece.is_in(ranges))
         ]
         if not pieces:
             return
@@ -110,24 +129,28 @@ class PiecewiseFile:
         with piece.lock:
             if piece.values is None:
                 return
-            file.seek(PREFIX_BYTES + self._header_bytes + piece.offset)
+            file.seek(self._values_offset + piece.offset)
             # A single value counts as contiguous with any stride, which `view` would refuse.
             values = piece.values.cpu().as_strided((len(piece.values),), (1,))
             file.write(values.view(torch.uint8).numpy().data)
             file.flush()
             piece.values = None
 
+    def complete_values(self) -> None:
+        """Write all values that are not written yet. Raises OSError."""
+        self.write_values()
+        if self._error is not None:
+            raise self._error
+
     def checksums(self) -> dict[str, int]:
         """Complete the values, and return each tensor's CRC-32. Raises OSError.
 
         A CRC needs its bytes in order, so they are read from the file.
         """
-        self.write_values()
-        if self._error is not None:
-            raise self._error
+        self.complete_values()
         checksums = dict.fromkeys(self._spans, 0)
         with self._path.open("rb") as file:
-            file.seek(PREFIX_BYTES + self._header_bytes)
+            file.seek(self._values_offset)
             for name, span in self._spans.items():
                 for left in range(len(span), 0, -PIECE_BYTES):
                     checksums[name] = zlib.crc32(file.read(min(left, PIECE_BYTES)), checksums[name])
@@ -135,14 +158,23 @@ class PiecewiseFile:
 
     def write_header(self, metadata: Mapping[str, str]) -> None:
         """Raises OSError."""
-        header = self._header(metadata).ljust(self._header_bytes)
-        assert len(header) == self._header_bytes
+        header = self._header(metadata).ljust(self._values_offset - PREFIX_BYTES)
+        assert PREFIX_BYTES + len(header) == self._values_offset
         with self._path.open("r+b") as file:
             file.write(len(header).to_bytes(PREFIX_BYTES, "little") + header)
 
     def _header(self, metadata: Mapping[str, str]) -> bytes:
         header = {METADATA: dict(sorted(metadata.items())), **self._entries}
         return json.dumps(header, separators=(",", ":")).encode()
+
+
+def _first_index(flat: Tensor, vector: Tensor | None) -> int | None:
+    """Return where a tensor begins in the model's vector; None if it is apart from it."""
+    if vector is None:
+        return 0 if len(flat) > PIECE_VALUES else None
+    distance_bytes = flat.data_ptr() - vector.data_ptr()
+    is_part = flat.device == vector.device and 0 <= distance_bytes < vector.nbytes
+    return distance_bytes // vector.itemsize if is_part else None
 
 
 @cache

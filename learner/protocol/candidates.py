@@ -2,6 +2,7 @@
 
 A candidate is a file in FOLDER, within the run's folder. It has the model's vector as float32, and
 the SHA-256 of its bytes as its name. Its *key* names its round, for the script.
+`learner.protocol.weights` describes `in_background` and `pending`.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ class KeepCandidate:
 
     key: str
     kept: tuple[str, ...]  # the keys of the earlier candidates that are still needed
+    in_background: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +43,7 @@ class CandidateScored:
     is_lower_bound: bool = True  # whether `counts` is only estimated from an accuracy
     why_unwritten: str = ""  # why KeepCandidate has left no file, as on a full disk
     is_of_other_weights: bool = False  # the script has scored another model, such as its own EMA
+    pending: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,3 +58,4 @@ class ChooseCandidate:
     metric: str
     score: float
     owners: tuple[str, ...]  # the names of the owners whose scores are in `score`
+    in_background: bool = False

@@ -82,10 +82,11 @@ from learner.protocol.totals import Compute, Computed, ReadRows, RowsRead, TakeT
 from learner.protocol.weights import (
     Bootstrap,
     Bootstrapped,
-    CheckCheckpoint,
+    CheckFile,
     CheckpointSaved,
     Export,
     Exported,
+    FileChecked,
     HashModel,
     Import,
     Imported,
@@ -107,7 +108,7 @@ __all__ = [
     "Bootstrap",
     "Bootstrapped",
     "CandidateScored",
-    "CheckCheckpoint",
+    "CheckFile",
     "CheckpointSaved",
     "ChooseCandidate",
     "Command",
@@ -123,6 +124,7 @@ __all__ = [
     "Export",
     "Exported",
     "Failed",
+    "FileChecked",
     "Finish",
     "Finished",
     "GiveJointState",
@@ -207,7 +209,7 @@ Command = (
     | KeepCandidate | ScoreCandidate | ChooseCandidate
     | Judge | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute
     | TakeTotal | CompareRecords | MeanCommand | Encode | LoadKernels | SliceCommand
-    | CheckCheckpoint
+    | CheckFile
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
@@ -215,7 +217,7 @@ Reply = (
     | CandidateScored
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
     | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared | MeanStepDone | Encoded
-    | KernelsLoaded | SliceReply
+    | KernelsLoaded | SliceReply | FileChecked
 )  # fmt: skip
 Message = Command | Reply
 
@@ -226,7 +228,7 @@ LOOKS = (
     Export,
     HashModel,
     SaveCheckpoint,
-    CheckCheckpoint,
+    CheckFile,
     TellScript,
     LoadKernels,
     DescribeJoint,

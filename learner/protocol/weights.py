@@ -2,6 +2,9 @@
 
 Snapshot and Bootstrap copy a model to a peer that joins a run. A large model can be copied in
 several fragments, which are numbered from 1. Export, Import and SaveCheckpoint use files.
+
+With `in_background`, a large file is completed after the reply, whose `pending` is then the file's
+number for CheckFile. Otherwise `pending` is 0.
 """
 
 from __future__ import annotations
@@ -64,6 +67,7 @@ class Export:
     # '' labels the file as the run's last model. For its best model, this says whether the records
     # of its metrics have also chosen it: "same records" or "other records".
     chosen_on: str = ""
+    in_background: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +77,7 @@ class Exported:
     path: str
     size_bytes: int
     figures: dict[str, Any] = field(default_factory=dict)  # the model's metrics; {} if unknown
+    pending: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,14 +126,7 @@ class SaveCheckpoint:
     """
 
     evaluates: bool = False  # whether to evaluate first, so that the model's metrics are known
-    in_background: bool = False  # whether a large checkpoint may be completed after the reply
-
-
-@dataclass(frozen=True, slots=True)
-class CheckCheckpoint:
-    """Ask how the last checkpoint stands that was pending. Answered like SaveCheckpoint."""
-
-    waits: bool = False  # whether to answer only when it is no longer pending
+    in_background: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +135,23 @@ class CheckpointSaved:
 
     path: str
     round: int
-    seconds: float  # how long the checkpoint took
+    seconds: float  # how long the command took
     figures: dict[str, Any] = field(default_factory=dict)  # the model's metrics; {} if unknown
-    is_pending: bool = False  # true while it is written in the background
+    pending: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class CheckFile:
+    """Ask how a pending file stands. Answered by FileChecked, or by Failed if it cannot be written.
+    The learner forgets the file when it has told its outcome."""
+
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
+class FileChecked:
+    """The reply to CheckFile."""
+
+    written_bytes: int
+    size_bytes: int
+    is_complete: bool  # whether it is on the disk, under its name

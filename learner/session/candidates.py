@@ -10,7 +10,6 @@ from torch import Tensor
 from learner.errors import LearnerError
 from learner.exchange.rounds.merging import sketch
 from learner.metadata.model_figures import BEST, SAME
-from learner.model import checkpoint
 from learner.model.origin import origin
 from learner.protocol.messages import (
     CandidateScored,
@@ -20,8 +19,8 @@ from learner.protocol.messages import (
     ScoreCandidate,
 )
 from learner.script import candidates
-from learner.script.shared_model import NamedTensors
 from learner.script.trainer import ScriptTrainer
+from learner.session.background_files import BackgroundFiles, Changes
 from learner.session.files import meaning_of
 from learner.session.local_model import LocalModel
 from learner.training.evaluation import Evaluation, scored
@@ -29,7 +28,9 @@ from learner.training.evaluation import Evaluation, scored
 CandidateCommand = KeepCandidate | ScoreCandidate | ChooseCandidate
 
 
-def answer(command: CandidateCommand, model: LocalModel, run: Path) -> CandidateScored | Exported:
+def answer(
+    command: CandidateCommand, model: LocalModel, run: Path, background: BackgroundFiles
+) -> CandidateScored | Exported:
     """`run` is the folder of the run's checkpoints. Raises LearnerError."""
     script = model.trainer
     if not isinstance(script, ScriptTrainer):
@@ -37,18 +38,19 @@ def answer(command: CandidateCommand, model: LocalModel, run: Path) -> Candidate
     if isinstance(command, KeepCandidate):
         if not script.is_joint:
             return CandidateScored()
-        why_unwritten = ""
-        try:
-            sha256 = candidates.write(run, script.x[0])
-        except LearnerError as error:  # the score still counts, and the others have the file
-            sha256 = candidates.sha256_of(script.x[0])
-            why_unwritten = str(error)
+        path = candidates.path_of(run, candidates.sha256_of(script.x[0]))
+        reply = _scored(path.name, script.x[0], model.evaluation, script.best)
         script.keep_personal(command.key, command.kept)
-        reply = _scored(sha256, script.x[0], model.evaluation, script.best)
-        return replace(reply, why_unwritten=why_unwritten)
-    vector = candidates.read(run, command.sha256, model.layout.dimension)
+        background.wait_for_path(path)
+        try:
+            file = candidates.NewCandidate(path, script.x[0])
+            pending = background.write(file, in_background=command.in_background)
+        except LearnerError as error:  # the score still counts, and the others have the file
+            return replace(reply, why_unwritten=str(error))
+        return replace(reply, pending=pending)
     if isinstance(command, ChooseCandidate):
-        return _export(command, vector, model, run)
+        return _export(command, model, run, background)
+    vector = candidates.read(run, command.sha256, model.layout.dimension)
     evaluation = script.evaluate_candidate(command.key, candidates.path_of(run, command.sha256))
     if evaluation is not None:
         evaluation = scored(evaluation, model.scoring, model.data)
@@ -72,7 +74,9 @@ def _scored(
     )
 
 
-def _export(command: ChooseCandidate, vector: Tensor, model: LocalModel, run: Path) -> Exported:
+def _export(
+    command: ChooseCandidate, model: LocalModel, run: Path, background: BackgroundFiles
+) -> Exported:
     """Write the file with the owners' mean, and without any metric of this owner alone."""
     metadata = meaning_of(model.job, model.data) | origin(
         model.job,
@@ -83,6 +87,7 @@ def _export(command: ChooseCandidate, vector: Tensor, model: LocalModel, run: Pa
         which=BEST,
         chosen_on=SAME,
     )
-    size = checkpoint.export(Path(command.path), NamedTensors(model.layout, vector), metadata)
-    candidates.mark_chosen(run, command)
-    return Exported(command.path, size)
+    background.wait_for_path(Path(command.path))
+    file = candidates.NewBestModel(run, command, model.layout, metadata)
+    pending = background.write(file, in_background=command.in_background, changes=Changes.NEVER)
+    return Exported(command.path, file.contents.size_bytes, pending=pending)

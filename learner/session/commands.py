@@ -55,6 +55,7 @@ from learner.script.outliers import TurnGuard
 from learner.script.shared_model import stored_layout
 from learner.script.trainer import ScriptTrainer
 from learner.session import candidates
+from learner.session.background_files import BackgroundFiles, Changes
 from learner.session.figures import why_not_chosen
 from learner.session.files import ModelFiles
 from learner.session.held_out import RunData
@@ -80,6 +81,7 @@ class Session:
             torch.set_num_threads(command.threads)
         self._job = _job(command)
         self._pauses = Pauses(pause)
+        self._background = BackgroundFiles(self._model_changes)
         self._pool = pool
         self._scratch = Scratch(Path(command.checkpoint_dir))
         self._ahead_s = 0.0  # the duration of the next round's steps that were taken early
@@ -120,7 +122,11 @@ class Session:
         )
         self._joining = Joining(self._model, self._copies, folder)
         self._files = ModelFiles(
-            self._model, folder, command.posted or command.job, command.least_records
+            self._model,
+            folder,
+            command.posted or command.job,
+            command.least_records,
+            self._background,
         )
         self._trainer.between_steps = self._between_steps
         self._resume(command)
@@ -188,9 +194,17 @@ class Session:
 
         With secure aggregation, the command then sees the joint model, without this peer's update.
         """
-        if self._files.background is not None:
-            self._files.background.before(command, self._layout)
+        self._background.before(command, self._layout)
         return self._exchange.serving(command)
+
+    def _model_changes(self) -> Changes:
+        """Say when the model may change after the current command."""
+        script = self._script
+        if script is not None and script.is_streamed:
+            return Changes.BY_FRAGMENT
+        is_in_turn = self._pauses.is_paused or (script is not None and script.is_working)
+        # With secure aggregation, `serving` changes the model again when this command ends.
+        return Changes.ANY_TIME if is_in_turn or self._gossip is None else Changes.BY_COMMAND
 
     @property
     def round(self) -> int:
@@ -481,6 +495,7 @@ class Session:
 
     def trained_model(self) -> tuple[Job, Dataset, torch.nn.Module]:
         """Return the job, this peer's data and the current model, which a study evaluates."""
+        self._background.wait()  # `serving` does not see a study's commands
         return self._job, self._data, self._trainer.module()
 
     def records(self) -> Records | None:
@@ -515,11 +530,12 @@ class Session:
         if not command.path:
             data = self._files.export_to_memory(command.chosen_on)
             return messages.Exported("", len(data)), memoryview(data)
-        return self._files.export(command.path, command.chosen_on), NO_PAYLOAD
+        return self._files.export(command), NO_PAYLOAD
 
     def candidate(self, command: candidates.CandidateCommand, payload: Received) -> Answer:
         """Keep, score or export a candidate for the owners' best model."""
-        return candidates.answer(command, self._model, self._files.folder), NO_PAYLOAD
+        reply = candidates.answer(command, self._model, self._files.folder, self._background)
+        return reply, NO_PAYLOAD
 
     def hash_model(self, command: messages.HashModel, payload: Received) -> Answer:
         """Hash the whole model, and separately the part that the peers share."""
@@ -536,13 +552,9 @@ class Session:
         saved = self._files.save(evaluates=command.evaluates, in_background=command.in_background)
         return saved, NO_PAYLOAD
 
-    def check_checkpoint(self, command: messages.CheckCheckpoint, payload: Received) -> Answer:
-        """Say how the checkpoint stands that is written in the background."""
-        if (pending := self._files.background) is None:
-            raise LearnerError("job", "no checkpoint is written in the background")
-        if command.waits:
-            pending.wait()
-        return pending.outcome(), NO_PAYLOAD
+    def check_file(self, command: messages.CheckFile, payload: Received) -> Answer:
+        """Say how a file stands that is written in the background."""
+        return self._background.check(command.number), NO_PAYLOAD
 
     def await_script(self, command: messages.AwaitScript, payload: Received) -> Answer:
         """If the script trains more layers than the previous script, save a checkpoint, and raise
@@ -573,10 +585,9 @@ class Session:
         return {} if self._script is None else self._script.idle_sources
 
     def close(self) -> None:
-        """Complete a checkpoint, delete the model's copy for joining peers, and end the connection
-        to a script."""
-        if self._files.background is not None:
-            self._files.background.wait()
+        """Complete the pending files, delete the model's copy for joining peers, and end the
+        connection to a script."""
+        self._background.wait()
         self._joining.drop_copy()
         if self._script is not None:
             self._script.close()

@@ -28,10 +28,10 @@ from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Job
 from learner.metadata.checkpoint_metadata import FREEZING, CheckpointMetadata
 from learner.metadata.model_figures import BEST, LAST
 from learner.model import checkpoint, fragments, model_file
+from learner.model.new_file import NewFile
 from learner.model.origin import origin
 from learner.protocol import messages
-from learner.script.trainer import ScriptTrainer
-from learner.session.background_checkpoint import BackgroundCheckpoint
+from learner.session.background_files import BackgroundFiles
 from learner.session.figures import for_file
 from learner.session.local_model import LocalModel, accuracy_and_loss
 from learner.training.evaluation import Evaluation, baseline_of, scoring_of
@@ -40,7 +40,6 @@ logger = logging.getLogger("learner")
 
 # A checkpoint has this tensor if the algorithm's `finish` hook is still to be called.
 AWAITS_FINISH = "awaits_finish"
-MIN_BACKGROUND_BYTES = 1 << 25  # a smaller checkpoint is written within a moment
 NOT_PRIVATE = (
     "a job without privacy has trained this model, and this private job would send it. If it has"
     " seen public data only, import a file with its weights alone (gossipd manual privacy)"
@@ -51,7 +50,12 @@ class ModelFiles:
     """Writes and reads the files of one run's model. Its methods raise LearnerError."""
 
     def __init__(
-        self, model: LocalModel, folder: Path, posted_job: str, least_records: int
+        self,
+        model: LocalModel,
+        folder: Path,
+        posted_job: str,
+        least_records: int,
+        background: BackgroundFiles,
     ) -> None:
         """`folder` has the run's checkpoints and is named after the run. `posted_job` is the job's
         JSON text, which each checkpoint carries. A metric is written to a file only if it rests on
@@ -60,21 +64,24 @@ class ModelFiles:
         self._least_records = least_records
         self._model = model
         self.folder = folder
-        self.background: BackgroundCheckpoint | None = None  # the last one that was left pending
+        self._background = background
         self._posted_job = posted_job
         # The figures of a script's resumed checkpoint. The key is (round, checksum), so that they
         # apply only while the model has not changed.
         self._restored_figures: dict[tuple[int, float], Any] = {}
 
-    def export(self, path: str, chosen_on: str = "") -> messages.Exported:
-        """Write the model for `gossipd.load`, with its metrics. `chosen_on` is '' for the run's
-        last model. For its best model, it says which records chose it.
-        """
+    def export(self, command: messages.Export) -> messages.Exported:
+        """Write the model for `gossipd.load`, with its metrics."""
+        path = Path(command.path)
+        self._background.wait_for_path(path)
         model = self._model
         evaluation = self._evaluation_for_export()
-        metadata = self._metadata(evaluation, chosen_on)
-        size = checkpoint.export(Path(path), model.trainer.module(), metadata)
-        return messages.Exported(path, size, model.figures(evaluation, chosen_on))
+        description = self._metadata(evaluation, command.chosen_on)
+        tensors, metadata = checkpoint.export_contents(model.trainer.module(), description)
+        file = NewFile(path, tensors, metadata, vector=model.trainer.x)
+        pending = self._background.write(file, in_background=command.in_background)
+        figures = model.figures(evaluation, command.chosen_on)
+        return messages.Exported(command.path, file.contents.size_bytes, figures, pending)
 
     def export_to_memory(self, chosen_on: str = "") -> bytes:
         """Return the bytes of the file that `export` would write."""
@@ -127,8 +134,7 @@ class ModelFiles:
         compute them first. This works in the middle of a round too; the exchange decides which
         state of that round is saved. With `in_background`, a large checkpoint is left pending.
         """
-        if self.background is not None:
-            self.background.wait()
+        self._background.wait(lambda file: isinstance(file, checkpoint.NewCheckpoint))
         started = time.perf_counter()
         model = self._model
         evaluation = model.evaluate_if_changed() if evaluates else model.evaluation
@@ -146,20 +152,14 @@ class ModelFiles:
             model.round, self._posted_job, model.layout.digest, model.trained
         )
         file = checkpoint.NewCheckpoint(
-            self.folder, checkpoint.Checkpoint(metadata, tensors, meaning)
+            self.folder,
+            checkpoint.Checkpoint(metadata, tensors, meaning),
+            in_use=self._background.temporary_paths,
         )
-        is_large = sum(tensor.nbytes for tensor in tensors.values()) >= MIN_BACKGROUND_BYTES
-        is_pending = in_background and is_large
-        if not is_pending:
-            file.complete()
+        pending = self._background.write(file, in_background=in_background)
         seconds = time.perf_counter() - started
         figures = model.figures(evaluation)
-        reply = messages.CheckpointSaved(str(file.path), model.round, seconds, figures)
-        if not is_pending:
-            return reply
-        is_streamed = isinstance(model.trainer, ScriptTrainer) and model.trainer.is_streamed
-        self.background = BackgroundCheckpoint(file, reply, is_streamed=is_streamed)
-        return self.background.outcome()
+        return messages.CheckpointSaved(str(file.path), model.round, seconds, figures, pending)
 
     def resume(self, earlier: tuple[tuple[str, str, bool], ...]) -> str:
         """Continue from this run's newest checkpoint, and return ''.

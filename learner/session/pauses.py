@@ -21,7 +21,8 @@ class Pauses:
     """Decides when the current command pauses, and measures how long it has worked."""
 
     def __init__(self, pause: Pause) -> None:
-        self._pause = pause
+        self._tell_daemon = pause
+        self.is_paused = False  # whether a long command is under way, while another is answered
         self._began = self._last_pause = self._paused_s = 0.0
 
     def begin_work(self) -> None:
@@ -45,6 +46,13 @@ class Pauses:
     def wait_for_script(self, reason: str) -> None:
         """Pause now, and tell the daemon why the learner waits for the training script."""
         self._pause(Working(0, 0, 0, reason))
+
+    def _pause(self, working: Working) -> None:
+        self.is_paused = True
+        try:
+            self._tell_daemon(working)
+        finally:
+            self.is_paused = False
 
     @property
     def worked_s(self) -> float:

@@ -25,7 +25,7 @@ from learner.script import needs
 from learner.script.finished_runs import load_finished_run
 from learner.script.needs import AVERAGED, CORRECTED, UNTRAINED, Room, describe_needs, why_no_room
 from learner.script.shared_model import layout_of
-from tests.gossipd.test_background_checkpoints import train
+from tests.gossipd.test_background_files import train
 from tests.gossipd.test_streamed_turns import JOB, ask, exchange, final_model
 
 BILLION = 10**9

@@ -222,7 +222,7 @@ def test_on_a_full_disk_the_checkpoint_fails_and_training_continues(ready, small
     def full(*arguments):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(checkpoint.os, "fsync", full)
+    monkeypatch.setattr(os, "fsync", full)
     reply, _ = ask(learner, messages.SaveCheckpoint())
     assert (reply.kind, "no space left" in str(reply.message)) == ("disk", True)
     local(learner, 1)

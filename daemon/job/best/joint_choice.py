@@ -6,6 +6,8 @@ task `follow` fetches candidates meanwhile, so no round waits for a download.
 Rules kept here:
 - the learner is asked only between rounds, or after the end;
 - the best model so far is exported at once, so it is there after a stop or a crash too;
+- large files are written beside the rounds, with one export at a time. After its last round, this
+  peer waits for them;
 - a script finishes only when all voters have the verdict's file, because its daemon may end with
   it. That wait ends if nothing happens for QUIET_S;
 - a peer that cannot store a file answers without it, so a full disk makes no other voter wait;
@@ -16,6 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -38,6 +41,7 @@ from daemon.job.monitors.best_model import FILE, show_best
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import JointBest
 from daemon.job.state.round_result import RoundResult
@@ -70,6 +74,7 @@ class JointChoice:
         local: LocalPeer,
         learner: Learner,
         notices: Notices,
+        pending_files: PendingFiles,
         *,
         posted: PostedJob,
         configured: Configured,
@@ -79,6 +84,7 @@ class JointChoice:
         self._local = local
         self._learner = learner
         self._notices = notices
+        self._pending_files = pending_files
         self._run = posted.run
         self._folder = folder
         self._me = local.overlay.my_id
@@ -92,6 +98,9 @@ class JointChoice:
         self._lock = trio.Lock()  # held while the ballot and the files change
         self._has_concluded = False
         self._exported: Verdict | None = None  # what the file of the best model has
+        self._exporting: Verdict | None = None  # what it is about to have
+        self._export_ended: trio.Event | None = None
+        self._unwritten: set[str] = set()  # this peer's candidates whose files are pending
         self._closed_round = 0  # of the newest candidate that was closed
         self._round_s = 0.0  # of the last round with steps and without an evaluation
         self._cost_s = 0.0  # of the last candidate, with the scoring of fetched ones since
@@ -176,6 +185,7 @@ class JointChoice:
         async with self._lock:
             if self._ballot.verdict is None:
                 await self._offer(Place(self._local.progress.position.round, is_final=True))
+                await self._pending_files.wait_for_followed()
                 self._own.change(has_ended=True)
         await self._await_verdict()
         self._has_concluded = True
@@ -334,8 +344,9 @@ class JointChoice:
     async def _offer(self, place: Place) -> None:
         # This peer may get a candidate that it could not store from another voter later.
         kept = tuple(entry.place.key for entry in self._ballot.entries)
+        command = KeepCandidate(place.key, kept, in_background=True)
         try:
-            scored, _ = await self._learner.call(KeepCandidate(place.key, kept), CandidateScored)
+            scored, _ = await self._learner.call(command, CandidateScored)
         except LearnerFailed as error:
             self._report_failure(error)
             return
@@ -343,6 +354,18 @@ class JointChoice:
             self._report_failure(scored.why_unwritten.replace(scored.sha256, "…"))
         if scored.sha256:
             self._has_score = self._own.enter(place, scored)
+        if scored.pending:
+            self._unwritten.add(scored.sha256)
+            on_end = partial(self._on_candidate_written, scored.sha256, trio.current_time())
+            self._pending_files.follow(scored.pending, "a candidate for the best model", on_end)
+
+    def _on_candidate_written(self, sha256: str, began: float, error: LearnerFailed | None) -> None:
+        """After an error, `_drop_beaten` finds that the file is missing."""
+        self._unwritten.discard(sha256)
+        self._cost_s += trio.current_time() - began
+        if error is not None:
+            self._report_failure(str(error).replace(sha256, "…"))
+        self._delete_unneeded_files()  # it may have been beaten meanwhile
 
     async def _score(self, candidate: Candidate) -> None:
         began = trio.current_time()
@@ -361,11 +384,15 @@ class JointChoice:
     async def _export_own_copy(self, best: Candidate, tally: Tally) -> None:
         """Export a choice that is not final, for which the others' bits are worth no download."""
         own = self._ballot.entry_at(best.place)
-        if own is not None and own.is_held and self._me in best.answers:
+        if own is None or not self._files.has(own.sha256):  # its file may be pending
+            return
+        if own.is_held and self._me in best.answers:
             await self._export(tally.as_verdict(Candidate(best.place, own.sha256, best.answers)))
 
     async def _export(self, verdict: Verdict) -> bool:
-        """Make a candidate the run's best model. Returns whether it is."""
+        """Make a candidate the run's best model. Returns whether it is by now."""
+        if await self._is_exporting():
+            return False
         if verdict == self._exported:
             return True
         owners = tuple(sorted(map(self._local.name_of, verdict.owners)))
@@ -377,19 +404,43 @@ class JointChoice:
             metric=self._ballot.by[1:],
             score=verdict.score,
             owners=owners,
+            in_background=True,
         )
+        on_end = partial(self._on_exported, verdict, command)
+        self._exporting = verdict
         try:
-            await self._learner.call(command, Exported)
+            exported, _ = await self._learner.call(command, Exported)
         except LearnerFailed as error:
+            on_end(error)
+            return False
+        self._export_ended = self._pending_files.follow(exported.pending, "the best model", on_end)
+        return not await self._is_exporting() and verdict == self._exported
+
+    async def _is_exporting(self) -> bool:
+        """Whether an export is pending. After the last round, wait for it instead."""
+        if self._export_ended is None or self._export_ended.is_set():
+            return False
+        if self._ballot.has_ended:
+            await self._export_ended.wait()
+        return not self._export_ended.is_set()
+
+    def _on_exported(
+        self, verdict: Verdict, command: ChooseCandidate, error: LearnerFailed | None
+    ) -> None:
+        is_taken_back = self._exporting is None
+        self._exporting = None
+        if is_taken_back:
+            self._remove_export()
+        elif error is None:
+            self._exported = verdict
+            show_best(self._local, figures_of(command, self._ballot, self._run))
+            self._delete_unneeded_files()
+        else:
             self._report_failure(error)
             if error.kind == "checkpoint":  # the file is damaged, so fetch it again
                 self._files.delete(verdict.sha256)
             elif error.kind == "disk":
                 self._unstored[verdict.sha256] = trio.current_time()
-            return False
-        self._exported = verdict
-        show_best(self._local, figures_of(command, self._ballot, self._run))
-        return True
 
     def _drop_beaten(self) -> None:
         """Stop holding the candidates that are skipped, or beaten for good."""
@@ -416,7 +467,7 @@ class JointChoice:
             for candidate in judge.candidates
             if judge.is_beaten_for_good(candidate, holder=self._me)
         }
-        dropped |= {entry.place for entry in held if not self._files.has(entry.sha256)}
+        dropped |= {entry.place for entry in held if not self._has_file_soon(entry.sha256)}
         if (newest := tally.newest_closed()) is not None:
             self._closed_round = max(self._closed_round, newest.round)
         # After a network split, this peer may have gone back to an earlier round.
@@ -426,9 +477,17 @@ class JointChoice:
             dropped = {entry.place for entry in held}
         self._own.let_go(dropped, still_needed=still_needed)
         if dropped or self._ballot.held_files() != held_before:
-            exported = () if self._exported is None else (self._exported.sha256,)
             self._own.publish()  # first, so that no crash leaves a ballot with deleted files
-            self._files.keep_only({*self._ballot.held_files(), *self._wanted(tally), *exported})
+            self._delete_unneeded_files()
+
+    def _delete_unneeded_files(self) -> None:
+        needed = {verdict.sha256 for verdict in (self._exported, self._exporting) if verdict}
+        if self._own.value is not None:
+            needed |= {*self._ballot.held_files(), *self._wanted(self._tally())}
+        self._files.keep_only(needed)
+
+    def _has_file_soon(self, sha256: str) -> bool:
+        return sha256 in self._unwritten or self._files.has(sha256)
 
     # What the owner sees.
 
@@ -456,6 +515,7 @@ class JointChoice:
 
     def _remove_export(self) -> None:
         self._exported = None
+        self._exporting = None
         for path in (self._folder / FILE, self._folder / FOLDER / CHOSEN):
             with contextlib.suppress(OSError):  # the next choice replaces it
                 remove(path)

@@ -24,6 +24,7 @@ import trio
 
 from daemon.job.monitors.choice import Choice
 from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.run_table import best_key, outcome_of
@@ -43,7 +44,9 @@ MAX_TIME_FRACTION = 0.05
 class BestModel:
     """The best model of one run so far."""
 
-    def __init__(self, local: LocalPeer, learner: Learner, folder: Path, by: str) -> None:
+    def __init__(
+        self, local: LocalPeer, learner: Learner, pending_files: PendingFiles, folder: Path, by: str
+    ) -> None:
         """`folder` holds the run's checkpoints. `by` names the metric that decides
         (`training.best_by`).
         """
@@ -52,6 +55,7 @@ class BestModel:
         self._choice = Choice(by)
         self._local = local
         self._learner = learner
+        self._pending_files = pending_files
         self._path = folder / FILE
         self._next_at = -math.inf  # the file is not written again before this time
         local.progress.results.best = self._stored() if self._path.exists() else None
@@ -94,23 +98,35 @@ class BestModel:
         outcome = outcome_of(self._local.store, progress.run)
         if outcome is not None and outcome.has_final_model:
             return
-        if (written := await self._write_file(chosen_on)) is not None:
-            self._remember(result, written.figures, score=score, chosen_on=chosen_on)
+        await self._save(result, score=score, chosen_on=chosen_on)
 
-    async def _write_file(self, chosen_on: str) -> Exported | None:
-        """Let the learner export its model. Returns None if that fails."""
+    async def _save(self, result: RoundResult, *, score: float, chosen_on: str) -> None:
+        """Let the learner export its model. A large one is completed in the background."""
         began = trio.current_time()
         unfinished_file = self._path.with_suffix(".part")
+        command = Export(str(unfinished_file), chosen_on, in_background=True)
         try:
             unfinished_file.parent.mkdir(parents=True, exist_ok=True)
-            written, _ = await self._learner.call(Export(str(unfinished_file), chosen_on), Exported)
-            files.replace(unfinished_file, self._path)
+            written, _ = await self._learner.call(command, Exported)
         except (LearnerFailed, OSError) as error:
             self._fail(error)
-            return None
-        now = trio.current_time()
-        self._next_at = now + (now - began) / MAX_TIME_FRACTION
-        return written
+            return
+
+        def on_end(failure: LearnerFailed | None) -> None:
+            if failure is not None:
+                self._fail(failure)
+                return
+            try:
+                files.replace(unfinished_file, self._path)
+            except OSError as error:
+                self._fail(error)
+                return
+            now = trio.current_time()
+            self._next_at = now + (now - began) / MAX_TIME_FRACTION
+            self._remember(result, written.figures, score=score, chosen_on=chosen_on)
+
+        self._next_at = math.inf
+        self._pending_files.follow(written.pending, "the best model", on_end)
 
     def _remember(
         self, result: RoundResult, exported: Figures | None, *, score: float, chosen_on: str

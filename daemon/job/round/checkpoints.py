@@ -10,17 +10,18 @@ is then *pending*: the learner completes it in the background, and goes on with 
 
 from __future__ import annotations
 
-import contextlib
+from functools import partial
 
 import trio
 
-from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
+from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Progress
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Job, Training
 from learner.metadata.model_figures import Figures
-from learner.protocol.messages import CheckCheckpoint, CheckpointSaved, SaveCheckpoint
+from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
 
 MAX_LOST_S = 60.0  # the most training that a crash loses, unless saves are costly
 # After a save that takes longer than CHEAP_S, the next one waits for SAVE_FACTOR times its
@@ -28,15 +29,17 @@ MAX_LOST_S = 60.0  # the most training that a crash loses, unless saves are cost
 CHEAP_S = 0.1
 SAVE_FACTOR = 20.0
 MAX_INTERVAL_S = 600.0
-CHECK_S = 0.25  # how often the learner is asked about a pending checkpoint
 
 
 class Checkpoints:
     """The checkpoints of one run."""
 
-    def __init__(self, local: LocalPeer, learner: Learner, *, job: Job) -> None:
+    def __init__(
+        self, local: LocalPeer, learner: Learner, files: PendingFiles, *, job: Job
+    ) -> None:
         self._local = local
         self._learner = learner
+        self._files = files
         self._job = job
         # The latest time for the next save, and the earliest that the last one's cost allows.
         self._due_at = trio.current_time() + MAX_LOST_S
@@ -44,8 +47,7 @@ class Checkpoints:
         # True if a save waits until the script has begun its next round.
         self._is_postponed = False
         self._began = trio.current_time()  # the last save
-        self._is_pending = False
-        self._has_become_pending = trio.Event()
+        self._has_ended: trio.Event | None = None  # of the last save
         # The metrics of the model in the newest checkpoint. After the learner has ended, an export
         # writes that model.
         self.metrics: Figures | None = None
@@ -54,6 +56,10 @@ class Checkpoints:
     def restore(progress: Progress, round: int) -> None:
         """Show the round of a checkpoint that an earlier process has saved."""
         progress.checkpoint.round = round
+
+    @property
+    def _is_pending(self) -> bool:
+        return self._has_ended is not None and not self._has_ended.is_set()
 
     def is_due(self, completed: int | None = None, *, span: int = 1) -> bool:
         """Whether to save a checkpoint now.
@@ -86,13 +92,14 @@ class Checkpoints:
     async def save(self, *, evaluates: bool = False, in_background: bool = False) -> None:
         """Save the learner's state, with the model's metrics if they are known. If `evaluates` is
         true, missing metrics are computed. A failure is only reported. With `in_background`, a
-        large checkpoint may still be pending when this returns.
+        large checkpoint may still be pending when this returns. Without it, the run's other files,
+        such as its best model, are complete too.
 
         Before the first round, a training script's model is not saved: the owner may still replace
         the script by another script.
         """
-        if self._is_pending:
-            await self._ask(self._learner, CheckCheckpoint(waits=True))
+        if self._has_ended is not None and self._is_pending:
+            await self._has_ended.wait()
         progress = self._local.progress
         self._began = trio.current_time()
         self._due_at = self._began + MAX_LOST_S
@@ -104,35 +111,28 @@ class Checkpoints:
         # Store the metrics of the last rounds soon, because a run that resumes from this checkpoint
         # does not repeat them.
         self._local.rounds.hurry()
-        await self._ask(self._learner, SaveCheckpoint(evaluates, in_background))
-
-    async def follow(self, learner: Learner) -> None:
-        """Learn the outcome of each pending checkpoint, until cancelled. These questions wait
-        behind other commands, so `learner` must not be watched for stalls."""
-        with contextlib.suppress(LearnerDied):  # the run notices that itself
-            while True:
-                await self._has_become_pending.wait()
-                self._has_become_pending = trio.Event()
-                await trio.sleep(CHECK_S)
-                if self._is_pending:
-                    await self._ask(learner, CheckCheckpoint())
-
-    async def _ask(self, learner: Learner, command: SaveCheckpoint | CheckCheckpoint) -> None:
-        progress = self._local.progress
+        command = SaveCheckpoint(evaluates, in_background=True)
         try:
-            saved, _ = await learner.call(command, CheckpointSaved)
+            saved, _ = await self._learner.call(command, CheckpointSaved)
         except LearnerFailed as error:
-            progress.checkpoint.error = Message.of(error)
-            self._local.report("checkpoint.failed", {"reason": str(error)})
+            self._on_end(error)
         else:
-            if saved.is_pending:
-                self._is_pending = True
-                self._has_become_pending.set()
-                return
-            progress.checkpoint.round = saved.round
-            progress.checkpoint.error = NO_MESSAGE
+            on_end = partial(self._on_saved, saved)
+            self._has_ended = self._files.follow(saved.pending, "a checkpoint", on_end)
+        if not in_background:
+            await self._files.wait_for_followed()
+
+    def _on_saved(self, saved: CheckpointSaved, error: LearnerFailed | None) -> None:
+        if error is None:
+            self._local.progress.checkpoint.round = saved.round
+            self._local.progress.checkpoint.error = NO_MESSAGE
             self.metrics = saved.figures or None
-        self._is_pending = False
+        self._on_end(error)
+
+    def _on_end(self, error: LearnerFailed | None) -> None:
+        if error is not None:
+            self._local.progress.checkpoint.error = Message.of(error)
+            self._local.report("checkpoint.failed", {"reason": str(error)})
         duration_s = trio.current_time() - self._began
         interval_s = min(MAX_INTERVAL_S, SAVE_FACTOR * duration_s) if duration_s > CHEAP_S else 0.0
         self._affordable_at = self._began + interval_s

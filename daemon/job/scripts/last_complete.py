@@ -22,6 +22,7 @@ from collections.abc import Set
 from pathlib import Path
 
 from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.scripts.owners import MIN_FRACTION
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.system import files
@@ -31,6 +32,7 @@ from learner.metadata.model_figures import EXPORTED
 from learner.protocol.messages import Export, Exported
 
 FILE = "last-complete.safetensors"
+WHAT = "the last model that all owners have trained"
 MIN_RETURN_ROUNDS = 2
 
 
@@ -38,12 +40,20 @@ class LastComplete:
     """Saves and deletes that model in one run."""
 
     def __init__(
-        self, local: LocalPeer, learner: Learner, *, job: Job, folder: Path, have_trained: Set[str]
+        self,
+        local: LocalPeer,
+        learner: Learner,
+        pending_files: PendingFiles,
+        *,
+        job: Job,
+        folder: Path,
+        have_trained: Set[str],
     ) -> None:
         """`folder` holds the run's checkpoints. `have_trained` are the members that have trained
         the run before this start."""
         self._local = local
         self._learner = learner
+        self._pending_files = pending_files
         self._job = job
         self._run = folder.name
         self._path = folder / FILE
@@ -59,6 +69,7 @@ class LastComplete:
         rounds = self._job.training.rounds
         # An owner trains for the first time, so a saved model lacks that owner.
         if self._have_trained and not training <= self._have_trained:
+            await self._pending_files.wait_for_followed()
             self._delete()
             self._last_absence = None
         self._have_trained |= training
@@ -81,12 +92,18 @@ class LastComplete:
 
     async def _save(self) -> None:
         """Export the current model. A failure is only reported. Raises LearnerDied."""
+        command = Export(str(self._path), in_background=True)
         try:
             self._path.parent.mkdir(parents=True, exist_ok=True)
-            await self._learner.call(Export(str(self._path)), Exported)
+            written, _ = await self._learner.call(command, Exported)
         except (LearnerFailed, OSError) as error:
-            reason = f"the last model that all owners have trained: {error}"
-            self._local.report("checkpoint.failed", {"reason": reason})
+            self._report(error)
+        else:
+            self._pending_files.follow(written.pending, WHAT, self._report)
+
+    def _report(self, error: Exception | None) -> None:
+        if error is not None:
+            self._local.report("checkpoint.failed", {"reason": f"{WHAT}: {error}"})
 
     def on_end(self) -> None:
         """Enter the saved model's round into the run's stored outcome, or delete the model if it is

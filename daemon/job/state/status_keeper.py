@@ -11,6 +11,8 @@ sets the activity and the pause, in nested *scopes*:
         ...
         scope.change(TRAINING)            # the outer activity does not show in between
 
+Work that goes on beside any activity, such as a large file, adds a *remark* to the reason.
+
 Rules kept here:
 - a scope that ends by an error or a cancellation publishes nothing. The learner is about to end,
   and clients must not see the outer activities pass by;
@@ -71,6 +73,7 @@ class StatusKeeper:
         self._obstacle: Status | None = None
         self._failure: Failure | None = None
         self._scopes: list[Scope] = []  # the outermost first
+        self._remarks: dict[object, str] = {}
         self._never_runs = False
 
     def never_runs(self, status: Status) -> None:
@@ -85,6 +88,7 @@ class StatusKeeper:
             self._obstacle = None
             self._failure = None
             self._scopes.clear()
+            self._remarks.clear()
             self._progress.status = NEW_JOB
 
     def on_obstacle(self, obstacle: Status | None) -> None:
@@ -110,6 +114,23 @@ class StatusKeeper:
                 self._scopes.remove(scope)
         self._update()
 
+    @contextmanager
+    def remarking(self) -> Iterator[Callable[[str], None]]:
+        """Yield a function that sets a remark, which is shown until the block ends."""
+        key = object()
+        self._remarks[key] = ""
+
+        def remark(text: str) -> None:
+            if key in self._remarks:  # else a new run has begun
+                self._remarks[key] = text
+                self._update()
+
+        try:
+            yield remark
+        finally:
+            if self._remarks.pop(key, ""):
+                self._update()
+
     def _update(self) -> None:
         pause, activity = self._innermost()
         status = status_of(self._obstacle, self._failure, pause, activity)
@@ -117,7 +138,10 @@ class StatusKeeper:
             return
         if self._failure is not None and status is not self._failure.status:
             self._failure = None
-        status = replace(status, reason=self._reword(status.reason))
+        reason = self._reword(status.reason)
+        if remarks := "; ".join(filter(None, self._remarks.values())):
+            reason = reason.prefixed(f"{remarks}; ") if reason else Message(remarks)
+        status = replace(status, reason=reason)
         before = self._progress.status
         if status != before:
             self._progress.status = status

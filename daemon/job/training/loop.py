@@ -38,6 +38,7 @@ from daemon.job.privacy.ledger import Ledger
 from daemon.job.processes.learner_process import (
     LearnerFailed,
 )
+from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
 from daemon.job.round.paces import Paces
@@ -107,6 +108,7 @@ class Loop:
         counter: RoundCounter,
         merging: MergeAtEnd,
         checkpoints: Checkpoints,
+        files: PendingFiles,
         ledger: Ledger,
         paces: Paces,
         final_models: FinalModels,
@@ -142,11 +144,11 @@ class Loop:
         history = start.history
         # The result of the last round. The merge records it again with new metrics.
         self._last_result = history[-1] if history else RoundResult()
-        self._best = BestModel(local, learner, start.folder, job.training.best_by)
+        self._best = BestModel(local, learner, files, start.folder, job.training.best_by)
         self._owners = owners  # tracks whose scripts have trained this run
         # Keeps the last model to which all scripts have contributed, if one stops training.
         self._last_complete = LastComplete(
-            local, learner, job=job, folder=start.folder, have_trained=owners.trained()
+            local, learner, files, job=job, folder=start.folder, have_trained=owners.trained()
         )
         self._monitors = Monitors(
             local,

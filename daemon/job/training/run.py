@@ -36,6 +36,7 @@ from daemon.job.processes.learner_process import (
     LearnerFailed,
     run_in,
 )
+from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.processes.reach import readable, written_for
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
@@ -164,13 +165,20 @@ class Run:
         )
         self.merging = merging.exchange
         self.exchanges: Exchanges = (self.exchange, self.merging)
-        self.checkpoints = Checkpoints(local, watched, job=job)
+        self._files = PendingFiles(local.status, learner, nursery)
+        self.checkpoints = Checkpoints(local, watched, self._files, job=job)
         self._on_model_loaded()
         self.ledger = Ledger(local, watched, run=run, job=job, owner=start.owner)
         self._owners = RunOwners(local, notices, job)
         take_over_best(local, notices, start)
         self._joint_choice = JointChoice(
-            local, watched, notices, posted=start.posted, configured=configured, folder=start.folder
+            local,
+            watched,
+            notices,
+            self._files,
+            posted=start.posted,
+            configured=configured,
+            folder=start.folder,
         )
         self._loop = Loop(
             setup,
@@ -179,6 +187,7 @@ class Run:
             counter=self._counter,
             merging=merging,
             checkpoints=self.checkpoints,
+            files=self._files,
             ledger=self.ledger,
             paces=Paces(local, notices, job, run),
             final_models=final_models,
@@ -220,7 +229,6 @@ class Run:
         """
         self._nursery.start_soon(self._watched.watch)
         self._nursery.start_soon(self._owners.follow)
-        self._nursery.start_soon(self.checkpoints.follow, self._learner)
         if self._job.trains_script:
             self._nursery.start_soon(self._joint_choice.follow)
         try:
@@ -285,7 +293,8 @@ class Run:
         try:
             # A sandboxed learner cannot write to `target`, so it may get a temporary `file`.
             async with written_for(target, self._folder, self._job) as file:
-                reply, _ = await self.ask(Export(str(file)), Exported)
+                reply, _ = await self.ask(Export(str(file), in_background=True), Exported)
+                await self._files.wait(reply.pending, "the exported model")
         except (LearnerFailed, OSError) as error:
             lacks_room = is_disk_full(error) if isinstance(error, OSError) else error.kind == "disk"
             if not (lacks_room and self._job.brings_code):

@@ -8,12 +8,14 @@ import trio
 from safetensors.numpy import load_file
 
 from daemon.control.errors import RpcError
+from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.scripts.last_complete import LastComplete
 from daemon.job.scripts.scores import SharedScores
 from daemon.job.state.run_table import RunTable
 from daemon.job.training.checkpoint_folders import checkpoint_dir
 from daemon.storage.store import StoreFailed
 from learner.metadata.checkpoint_metadata import checkpoint_files
+from learner.protocol.messages import Exported
 from tests.daemon.results.test_script_runs import (
     current_run,  # noqa: F401 (a fixture)
     runs_of,
@@ -118,11 +120,13 @@ async def test_owners_that_mix_only_in_some_rounds_are_not_missing(peers, gossip
 async def test_an_owner_that_is_back_for_a_moment_does_not_replace_the_kept_model(tmp_path):
     async def call(command, _):
         exports.append(number)
+        return Exported(command.path, 0), b""
 
     exports = []
     job = script_job(rounds=40)
+    files = PendingFiles(None, None, None)
     kept = LastComplete(
-        None, SimpleNamespace(call=call), job=job, folder=tmp_path, have_trained=set()
+        None, SimpleNamespace(call=call), files, job=job, folder=tmp_path, have_trained=set()
     )
     absent = {1, 5, 6, 8, 9, 12, 20, 39}
     for number in range(1, 41):

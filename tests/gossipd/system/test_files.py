@@ -145,11 +145,6 @@ def test_a_change_shows_although_the_mtime_was_set_back(path):
     assert files.changed_ns(path, path.stat()) > written_ns - 1e9
 
 
-def test_the_systems_error_numbers_are_translated():
-    disk_full = 112 if sys.platform == "win32" else errno.ENOSPC
-    assert files.system_error(disk_full).errno == errno.ENOSPC
-
-
 def test_a_database_with_any_name_opens_read_only(tmp_path):
     database = tmp_path / "Größe #1 100%.db"
     with closing(sqlite3.connect(database)) as db:

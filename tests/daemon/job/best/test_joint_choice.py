@@ -2,21 +2,30 @@
 
 import hashlib
 import math
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 import torch
+import trio
 
 from daemon.job.best.ballots import BALLOT
 from daemon.job.best.joint_choice import JointChoice
-from daemon.job.state.progress import Results
+from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.processes.pending_files import PendingFiles
+from daemon.job.state.progress import Progress, Results
 from daemon.job.state.round_result import RoundResult
+from daemon.job.state.status_keeper import StatusKeeper
 from learner.job.reasons import WITHDRAWN
 from learner.job.settings import Job
 from learner.protocol.candidates import FOLDER
 from learner.protocol.messages import (
     CandidateScored,
+    CheckFile,
+    ChooseCandidate,
     Evaluated,
+    Exported,
+    FileChecked,
     KeepCandidate,
     ScoreCandidate,
     ScriptTold,
@@ -28,7 +37,7 @@ from tests.gossipd.conftest import Script
 class Voter:
     """A voter of a run, whose first model is its best. `voters` has all of them by name."""
 
-    def __init__(self, folder, name="me", voters=None):
+    def __init__(self, folder, name="me", voters=None, files=None):
         self.folder = folder
         self.published = None
         self.is_live = True
@@ -59,6 +68,7 @@ class Voter:
             local,
             self,
             self,
+            files or PendingFiles(None, None, None),
             posted=SimpleNamespace(run="run", job=Job()),
             configured=SimpleNamespace(layout="layout", dimension=1),
             folder=folder,
@@ -101,7 +111,7 @@ class Voter:
             loss = abs(number - self.best_round)
             return CandidateScored(command.sha256, (number,) * 4, loss, 50, (50,)), b""
         if not isinstance(command, KeepCandidate):
-            return None, b""
+            return Exported("", 0), b""
         if not self.is_joint:
             return CandidateScored(), b""
         sha256 = hashlib.sha256(command.key.encode()).hexdigest()
@@ -296,3 +306,73 @@ async def test_two_owners_keep_their_best_model_when_they_train_longer(peers):
                 await owner.until_state("finished")
                 best = script.ended().peer.best
                 assert (best.round, len(best.owners)) == (1, 2)
+
+
+class LargeVoter(Voter):
+    """A voter whose files are pending for WRITE_S."""
+
+    WRITE_S = 25
+
+    def __init__(self, folder, nursery):
+        status = StatusKeeper(Progress(), reword=lambda reason: reason, on_change=lambda *_: None)
+        super().__init__(folder, files=PendingFiles(status, self, nursery))
+        self.is_disk_full = False
+        self.writes = []  # the time of its end, and the path of a candidate
+        self.chosen = []
+
+    @property
+    def best(self):
+        return (self.progress.results.best or {}).get("round")
+
+    async def call(self, command, reply):
+        if isinstance(command, CheckFile):
+            return self._check(*self.writes[command.number - 1]), b""
+        answer, _ = await super().call(command, reply)
+        path = None
+        if isinstance(command, KeepCandidate):
+            (path := self.folder / FOLDER / answer.sha256).unlink()
+        elif isinstance(command, ChooseCandidate):
+            assert (self.folder / FOLDER / command.sha256).exists()
+            self.chosen.append(command.round)
+        else:
+            return answer, b""
+        self.writes.append((trio.current_time() + self.WRITE_S, path))
+        return replace(answer, pending=len(self.writes)), b""
+
+    def _check(self, ends_at, path):
+        if trio.current_time() < ends_at:
+            return FileChecked(0, 4, is_complete=False)
+        if self.is_disk_full:
+            raise LearnerFailed("disk", "the disk is full")
+        if path is not None:
+            path.touch()
+        return FileChecked(4, 4, is_complete=True)
+
+
+async def test_no_round_waits_for_a_large_candidate_or_its_export(tmp_path, clock):
+    async with trio.open_nursery() as nursery:
+        voter = LargeVoter(tmp_path, nursery)
+        voter.best_round = 2
+        best_rounds = []
+        for number in range(1, 10):
+            began = trio.current_time()
+            await (voter.train if number <= 3 else voter.skip)(number)
+            assert trio.current_time() == began
+            best_rounds.append(voter.best)
+            await trio.sleep(10)
+    # Round 2's candidate is complete before round 5, and its export before round 8.
+    assert best_rounds == [None] * 7 + [2, 2]
+    assert voter.chosen == voter.held == [2]
+    assert [path.name for path in (tmp_path / FOLDER).iterdir()] == [
+        entry.sha256 for entry in voter.published.entries if entry.is_held
+    ]
+
+
+async def test_a_large_candidate_that_cannot_be_written_is_let_go(tmp_path, clock):
+    async with trio.open_nursery() as nursery:
+        voter = LargeVoter(tmp_path, nursery)
+        voter.is_disk_full = True
+        await voter.train(1)
+        assert voter.held == [1]
+    await voter.skip(2)
+    assert (voter.held, voter.chosen) == ([], [])

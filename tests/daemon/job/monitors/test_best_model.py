@@ -141,7 +141,7 @@ async def test_a_best_model_of_an_earlier_release_is_marked_and_one_of_other_dat
         store, today = a.local.store, a.progress.results.best
 
         def after_restart():
-            BestModel(a.local, None, kept.parent, "loss")
+            BestModel(a.local, None, None, kept.parent, "loss")
             return a.progress.results.best
 
         assert after_restart() == json.loads(json.dumps(today))

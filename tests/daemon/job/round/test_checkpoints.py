@@ -1,15 +1,19 @@
 """When checkpoints are saved; what is in them is tested with the learner."""
 
+from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
 import trio
 
+from daemon.job.life import TRAINING
 from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.round.checkpoints import MAX_LOST_S, Checkpoints
 from daemon.job.state.progress import Checkpoint, Position, Progress
+from daemon.job.state.status_keeper import StatusKeeper
 from learner.job.settings import Job, Model, Training
-from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
+from learner.protocol.messages import CheckpointSaved, FileChecked, SaveCheckpoint
 
 
 class Saver:
@@ -34,7 +38,7 @@ def checkpoints(clock):
         job = Job(model=Model(model), training=Training(checkpoint_every=every))
         learner = Saver()
         local = SimpleNamespace(progress=progress, rounds=SimpleNamespace(hurry=lambda: None))
-        return Checkpoints(local, learner, job=job), learner
+        return Checkpoints(local, learner, PendingFiles(None, learner, None), job=job), learner
 
     return make
 
@@ -88,53 +92,71 @@ async def test_only_costly_checkpoints_of_the_default_are_further_apart(
 
 
 class SlowDisk:
-    """A learner whose checkpoints are pending for 30 s."""
+    """A learner whose checkpoints of 3 GB are pending for 30 s."""
 
     def __init__(self, error=None):
         self.error = error
         self.complete_at = 0.0
 
     async def call(self, command, answer):
+        await trio.lowlevel.checkpoint()
+        left_s = self.complete_at - trio.current_time()
         if isinstance(command, SaveCheckpoint):
-            assert trio.current_time() >= self.complete_at
+            assert left_s <= 0
             self.complete_at = trio.current_time() + 30
-            waits = not command.in_background
-        else:
-            waits = command.waits
-        await trio.sleep_until(self.complete_at if waits else 0)
-        is_pending = trio.current_time() < self.complete_at
-        if self.error and not is_pending:
+            return CheckpointSaved("", 7, 0.0, pending=1), b""
+        if self.error and left_s <= 0:
             raise LearnerFailed("disk", self.error)
-        return CheckpointSaved("", 7, 0.0, is_pending=is_pending), b""
+        return FileChecked(round((30 - left_s) * 10**8), 3 * 10**9, left_s <= 0), b""
 
 
-def with_slow_disk(error=None):
+@asynccontextmanager
+async def with_slow_disk(error=None):
+    """Yield the checkpoints, what is shown of them, the events, and the status's reasons."""
     progress = Progress(position=Position(round=1), checkpoint=Checkpoint(round=0))
     events = []
+    reasons = []
     local = SimpleNamespace(
         progress=progress,
         rounds=SimpleNamespace(hurry=lambda: None),
         report=lambda kind, data: events.append(kind),
     )
+    status = StatusKeeper(
+        progress, reword=lambda reason: reason, on_change=lambda _, new: reasons.append(new.reason)
+    )
     learner = SlowDisk(error)
-    return Checkpoints(local, learner, job=Job()), learner, progress.checkpoint, events
+    async with trio.open_nursery() as nursery:
+        files = PendingFiles(status, learner, nursery)
+        with status.doing(TRAINING):
+            yield (
+                Checkpoints(local, learner, files, job=Job()),
+                progress.checkpoint,
+                events,
+                reasons,
+            )
+        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("error", [None, "the disk is full"])
 async def test_a_pending_checkpoint_counts_only_when_it_is_complete(clock, error):
-    made, learner, shown, events = with_slow_disk(error)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(made.follow, learner)
+    async with with_slow_disk(error) as (made, shown, events, _):
         await made.save(in_background=True)
         await trio.sleep(29)
         assert (shown.round, made.is_due(Training().checkpoint_every)) == (0, False)
         await trio.sleep(2)
         assert (shown.round, events) == ((0, ["checkpoint.failed"]) if error else (7, []))
-        nursery.cancel_scope.cancel()
 
 
 async def test_the_next_checkpoint_waits_for_the_outcome_of_a_pending_one(clock):
-    made, _, shown, _ = with_slow_disk()
-    await made.save(in_background=True)
-    await made.save(in_background=True)
-    assert shown.round == 7
+    async with with_slow_disk() as (made, shown, _, _):
+        await made.save(in_background=True)
+        await made.save(in_background=True)
+        assert shown.round == 7
+
+
+async def test_the_status_shows_each_tenth_of_a_checkpoint_that_is_awaited(clock):
+    async with with_slow_disk() as (made, shown, _, reasons):
+        await made.save()
+        assert shown.round == 7
+        lines = [f"writing a checkpoint: {percent} % of 3.0 GB" for percent in range(0, 100, 10)]
+        assert list(map(str, reasons)) == ["", *lines, ""]
