@@ -80,6 +80,7 @@ class SliceReduced:
 
     rejected: tuple[int, ...]  # the positions of the invalid changes
     seconds: float
+    unchanged: tuple[int, ...] = ()  # the positions of the changes that are all zeros
 
 
 @dataclass(frozen=True, slots=True)

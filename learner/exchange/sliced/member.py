@@ -139,8 +139,9 @@ class SlicedMember:
                 reply = SlicesEncoded(tuple(map(len, changes)), time.perf_counter() - began)
                 return reply, memoryview(b"".join(changes))
             case ReduceSlice():
-                rejected, result = self._reduce(command, payload)
-                return SliceReduced(rejected, time.perf_counter() - began), memoryview(result)
+                rejected, unchanged, result = self._reduce(command, payload)
+                seconds = time.perf_counter() - began
+                return SliceReduced(rejected, seconds, unchanged), memoryview(result)
             case _:
                 assert_never(command)
 
@@ -239,16 +240,23 @@ class SlicedMember:
 
         return map_messages(write, self._slicing_of(command.parts).slices)
 
-    def _reduce(self, command: ReduceSlice, payload: Received) -> tuple[tuple[int, ...], bytes]:
-        """Return the positions of the invalid changes, and the result of the others."""
+    def _reduce(
+        self, command: ReduceSlice, payload: Received
+    ) -> tuple[tuple[int, ...], tuple[int, ...], bytes]:
+        """Return the positions of the invalid changes and of the zero ones, and the result."""
         slice = self._slicing_of(command.parts).slices[command.number]
         changes = split(payload, command.sizes)
         messages = map_messages(Slice.read_change, [slice] * len(changes), changes)
         rejected = tuple(position for position, message in enumerate(messages) if message is None)
+        unchanged = tuple(
+            position
+            for position, message in enumerate(messages)
+            if message is not None and not any(message.changes.units)
+        )
         weighted = zip(command.weights, messages, strict=True)
         valid = [(weight, message) for weight, message in weighted if message is not None]
         if not valid:
-            return rejected, b""
+            return rejected, unchanged, b""
         total = sum(weight for weight, _ in valid)
         result = self._reducer.reduce(
             slice,
@@ -258,7 +266,7 @@ class SlicedMember:
             present=total / (total + command.absent_weight),
         )
         self._reduced = command.number
-        return rejected, slice.write(result)
+        return rejected, unchanged, slice.write(result)
 
     def apply(self, command: Mix, layout: EntryLayout, payload: Received) -> Completed:
         """Apply an entry to the joint model, and make that this peer's model."""

@@ -170,3 +170,11 @@ def test_a_download_drops_the_turn_except_for_the_own_share(members, own_share):
     assert members.move(2).equal(members.move(0))
     expected = own_share * (members.steps[2] - members.move(0))
     torch.testing.assert_close(members.remainder(2), expected)
+
+
+def test_a_reducer_names_the_changes_that_are_zeros(members, planned):
+    """They are equal at all members, but no sign of the same training."""
+    resting = Members(planned(algorithm={"name": "dpsgd"}, optimizer={"lr": 0.0}))
+    assert resting.changes[0] == resting.changes[1]
+    assert resting.reduce(0)[0].unchanged == (0, 1, 2)
+    assert members.reduce(0)[0].unchanged == ()

@@ -159,10 +159,12 @@ class Worker:
             sender = self._id_of(reduction.senders[position])
             local.trust.refuse(sender, NOT_FINITE, f"in round {work.head.next_round}")
         own = work.changes[me].payload
+        # Zeros are equal whatever the data, as in layers that a few steps have not trained.
         self.measured.twins = tuple(
             self._id_of(name)
-            for name in reduction.senders
+            for position, name in enumerate(reduction.senders)
             if name != me
+            and position not in reduced.unchanged
             and work.changes[name].payload[:FIRST_BYTES] == own[:FIRST_BYTES]
             and work.changes[name].payload == own
         )
