@@ -38,7 +38,7 @@ from gossipd.system import processes
 
 log = logging.getLogger("gossipd")
 
-STOP_S = 60.0  # enough to save a large model
+STOP_S = 60.0  # how long a daemon may take to stop, beside `saving_s`
 ENDING_S = 2.0  # the time from the end of a daemon's API to the end of its process
 
 
@@ -54,9 +54,8 @@ class _Child:
     def stop(self) -> None:
         if self.parent == os.getpid() and not stop_daemon(self.process, self.target):
             log.warning(
-                "the daemon has not stopped within %g s, and was killed; gossipctl model list"
-                " shows its last checkpoint",
-                STOP_S,
+                "the daemon has not stopped in time, and was killed; gossipctl model list shows"
+                " its last checkpoint"
             )
 
 
@@ -170,7 +169,7 @@ def is_running(target: Target) -> bool:
 
 def _wait_while_stopping(target: Target) -> None:
     """If the daemon at `target` is stopping, wait for its end. Raises ControlError."""
-    deadline = time.monotonic() + STOP_S
+    deadline = time.monotonic() + STOP_S + saving_s(target)
     was_stopping = False
     while time.monotonic() < deadline:
         try:
@@ -198,13 +197,30 @@ def stop_daemon(process: subprocess.Popen[bytes], target: Target) -> bool:
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(ENDING_S)
         process.terminate()
+    return wait_or_kill(process, target, STOP_S)
+
+
+def wait_or_kill(process: subprocess.Popen[bytes], target: Target, limit_s: float) -> bool:
+    """Wait for a daemon that is stopping, for `limit_s` and the time that its models need. Returns
+    False if it had to be killed."""
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        process.wait(limit_s)
+        return True
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        process.wait(saving_s(target))
+        return True
+    process.kill()
+    process.wait()
+    return False
+
+
+def saving_s(target: Target) -> float:
+    """Ask a daemon how much longer than small models its models may take to be saved; 0 if it does
+    not answer."""
     try:
-        process.wait(STOP_S)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait()
-        return False
-    return True
+        return call(target._replace(timeout_s=ENDING_S), "node.info").get("saving_s", 0.0)
+    except ControlError:
+        return 0.0
 
 
 def ask_to_stop(pid: int, target: Target) -> bool:

@@ -107,6 +107,12 @@ def shows(method: str, view: View[Any], *parameters: str, doing: str = "waiting"
     return run_names.finding_run(run)
 
 
+def patient(target: Target, arguments: Arguments) -> Target:
+    """Allow the longest timeout, unless the user has set one. This is for a method that writes or
+    reads a whole model before it answers, which takes minutes for a large one."""
+    return target._replace(timeout_s=arguments.timeout or MAX_TIMEOUT_S)
+
+
 def present(
     ask: Callable[[], Answer], view: View[Answer], arguments: Arguments, *, doing: str = "waiting"
 ) -> None:

@@ -13,6 +13,7 @@ from cli.control.command import (
     Arguments,
     Commands,
     chosen_run,
+    patient,
     plain,
     present,
     shows,
@@ -196,7 +197,7 @@ def _write_model(target: Target, arguments: Arguments) -> None:
         if arguments.own or is_folder(arguments.file):
             raise ControlError(REFUSED, "--personal needs a file, and neither --home nor --alone")
         which_model["personal"] = True
-    long_timeout_target = _for_transfer(target, arguments)
+    long_timeout_target = patient(target, arguments)
     file = Path(arguments.file)
     if arguments.own and chosen_run(arguments):
         raise ControlError(REFUSED, "--home and --alone are for the current run; leave out RUN")
@@ -328,12 +329,6 @@ def _with_long_timeout(target: Target, arguments: Arguments) -> Target:
     return target if keeps_timeout else target._replace(timeout_s=MAX_TIMEOUT_S)
 
 
-def _for_transfer(target: Target, arguments: Arguments) -> Target:
-    """Allow the longest timeout, unless the user has set one. The daemon writes or reads the whole
-    file before it answers, which takes minutes for a large model."""
-    return target._replace(timeout_s=arguments.timeout or MAX_TIMEOUT_S)
-
-
 def _import(target: Target, arguments: Arguments) -> None:
     """An argument that does not look like a file may name a run."""
     file = Path(arguments.file)
@@ -345,7 +340,7 @@ def _import(target: Target, arguments: Arguments) -> None:
     def ask() -> Any:
         if may_be_run and (is_id(word) or runs_named(listed_runs(target), word)):
             return call(target, "model.import", {"path": run_id(target, word)})
-        return import_model(_for_transfer(target, arguments), file)
+        return import_model(patient(target, arguments), file)
 
     present(ask, plain, arguments, doing="importing")
 

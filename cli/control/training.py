@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from cli.control.command import SHORT, Commands, plain, shows, takes_run
+from cli.control.command import SHORT, Arguments, Commands, patient, plain, shows, takes_run
 from cli.control.runs import roster
 from cli.tables import number, pairs, percent, size, table
 from daemon.job.life import State
+from gossipd.client import Target
 from gossipd.quantities import counted, factor_in_words, plan_in_words
 from gossipd.tasks.metrics import METRICS, shown, title_of
 from learner.metadata.model_figures import OTHER, TOO_GOOD
@@ -65,7 +66,8 @@ def add_commands(commands: Commands) -> None:
         ("pause", "pause after the current batch", lambda _: PAUSED),
         ("resume", "continue after pause", resumed),
     ):
-        train.add(name, help, shows(f"train.{name}", view), f"gossipctl train {name}")
+        run = _stop if name == "stop" else shows(f"train.{name}", view)
+        train.add(name, help, run, f"gossipctl train {name}")
     command = train.add(
         "prepare",
         "choose how a run of an earlier release prepares this peer's data",
@@ -88,6 +90,10 @@ def allowed(answer: AllowedNames) -> str:
     """Format the answer of `gossipctl allow` and `gossipctl disallow`."""
     names = "\n".join(f"  {name}" for name in answer["allowed"])
     return f"jobs may use:\n{names}" if names else "jobs may use no code or data of yours"
+
+
+def _stop(target: Target, arguments: Arguments) -> None:
+    shows("train.stop", plain)(patient(target, arguments), arguments)
 
 
 def status(answer: TrainStatus) -> str:

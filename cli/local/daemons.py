@@ -24,7 +24,7 @@ from daemon.job.life import State
 from gossipd.client import ControlError, Target, call
 from gossipd.daemon_process import Lifetime, start_daemon
 from gossipd.launch import python_arguments
-from gossipd.starting import ask_to_stop
+from gossipd.starting import ask_to_stop, wait_or_kill
 from gossipd.system import processes, signals
 
 if TYPE_CHECKING:
@@ -124,9 +124,9 @@ class LocalPeer:
             ask_to_stop(self.facts["pid"], self.target._replace(timeout_s=STOP_S))
 
     def end(self, limit_s: float = STOP_S) -> None:
-        """Ask it to end, and kill it after `limit_s`."""
+        """Ask it to end, and kill it after `limit_s` and the time to save its model."""
         self.ask_to_end()
-        _wait_or_kill(self.process, limit_s)
+        wait_or_kill(self.process, self.target, limit_s)
 
     def kill(self) -> float:
         """Send SIGKILL. Returns the Unix time at which it was sent."""
@@ -235,10 +235,6 @@ def end_process(process: subprocess.Popen[Any], limit_s: float = STOP_S) -> None
     """
     processes.resume(process)
     process.terminate()
-    _wait_or_kill(process, limit_s)
-
-
-def _wait_or_kill(process: subprocess.Popen[Any], limit_s: float) -> None:
     try:
         process.wait(limit_s)
     except subprocess.TimeoutExpired:

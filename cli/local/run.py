@@ -42,9 +42,10 @@ from cli.local.report import draw, report
 from cli.local.scripts import RunningScript, Script, running_scripts
 from cli.tables import number, percent
 from daemon.job.life import State
-from gossipd.client import TIMED_OUT, USAGE, ControlError
+from gossipd.client import MAX_TIMEOUT_S, TIMED_OUT, USAGE, ControlError, call
 from gossipd.installing import install_command
 from gossipd.printable import printable, unescaped
+from gossipd.starting import saving_s
 from gossipd.system.files import remove_tree
 from gossipd.system.names import is_name, portable
 from gossipd.system.output import write_or_drop
@@ -59,8 +60,8 @@ POLL_S = 0.3
 # How many daemons start at the same time. More would only compete for the CPU while they import
 # PyTorch.
 STARTERS = 4
-# How long a script of --train may go on after its run, to save its model. `gossipd start` gives it
-# the same time.
+# How long a script of --train may go on after its run, to save its model, beside `saving_s`.
+# `gossipd start` gives it the same time.
 SAVE_S = 30.0
 MAX_HISTORY = 10_000  # rows per answer of metrics.get
 
@@ -375,8 +376,8 @@ def _await_scripts(
     """Wait until the scripts have ended and their run is finished. Returns False if the monotonic
     time `until` comes first.
 
-    A script may loop forever after its run. So with `may_cut_short`, stop waiting SAVE_S after the
-    run's end and return True, unless the script may start another run.
+    A script may loop forever after its run. So with `may_cut_short`, stop waiting when it has had
+    time to save, and return True, unless the script may start another run.
     """
     finished_at = math.inf  # since when all peers have finished; infinity while any peer has not
     while time.monotonic() < until:
@@ -396,7 +397,8 @@ def _await_scripts(
             return True
         elif may_cut_short:
             finished_at = min(finished_at, time.monotonic())
-            if time.monotonic() - finished_at > SAVE_S and not _has_named_runs(peers[0]):
+            save_s = SAVE_S + saving_s(peers[0].daemon.target)
+            if time.monotonic() - finished_at > save_s and not _has_named_runs(peers[0]):
                 return True
         time.sleep(POLL_S)
     return False
@@ -429,7 +431,8 @@ def export_all(peers: Sequence[Peer], folder: Path) -> float | None:
     # `portable` rewrites a name that this system does not allow for a file.
     paths = [folder.absolute() / (file if is_name(file) else portable(file)) for file in files]
     for peer, path in zip(peers, paths, strict=True):
-        peer.daemon.call("model.export", path=str(path))
+        patient = peer.daemon.target._replace(timeout_s=MAX_TIMEOUT_S)  # the model may be large
+        call(patient, "model.export", {"path": str(path)})
     return distance_of_exports([p for p, peer in zip(paths, peers, strict=True) if not peer.lies])
 
 

@@ -27,7 +27,7 @@ from daemon.config.remembered import recall
 from gossipd.client import REFUSED, TIMED_OUT, USAGE, ControlError, locate
 from gossipd.daemon import Daemon, connect
 from gossipd.daemon_process import LOG_NAME, START_S, DaemonLog, Lifetime, LogWarning, start_daemon
-from gossipd.starting import STOP_S, stop_daemon
+from gossipd.starting import stop_daemon
 from gossipd.system import processes
 
 POLL_S = 0.1
@@ -188,7 +188,7 @@ def _stop(
         display.warn(warning)
     hint = "gossipctl model list shows its last checkpoint"
     if not has_stopped:
-        display.say(f"the daemon has not stopped within {STOP_S:g} s, and is ended; {hint}")
+        display.say(f"the daemon has not stopped in time, and is ended; {hint}")
     elif process.returncode:
         ending = processes.exit_reason(process.returncode)
         display.warn(f"the daemon has failed ({ending}); see {log.path}, and {hint}")

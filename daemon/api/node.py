@@ -20,6 +20,7 @@ from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
 from daemon.events import newest
 from daemon.job.local_job import LocalJob
+from daemon.job.state.waiting import saving_s
 from daemon.job.training import failed_epsilon
 from daemon.job.training.checkpoint_folders import disk_usage
 from daemon.node import Node
@@ -61,6 +62,7 @@ async def info(node: Node, /) -> NodeInfo:
         "learner": node.config.learner.enabled,
         # A restart also stops the node, but the daemon goes on.
         "stopping": node.stopping and not node.wants_restart,
+        "saving_s": sum(saving_s(job.local.progress) for job in node.catalogue.jobs()),
     }
 
 

@@ -33,6 +33,7 @@ class NodeInfo(OwnCertificate):
     config: Annotated[str, "the path of its gossipd.toml, or ''"]
     learner: Annotated[bool, "whether it may train"]
     stopping: Annotated[bool, "whether it has begun to end"]
+    saving_s: Annotated[float, "how much longer its stop may take, because its models are large"]
 
 
 class StatusHeadline(TypedDict):

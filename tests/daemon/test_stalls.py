@@ -6,7 +6,8 @@ import pytest
 import trio
 
 from cli.control.training import status as status_text
-from tests.daemon.unreliable_peers import STEPS, begin, finish, owners_of
+from daemon.job.state import waiting
+from tests.daemon.unreliable_peers import STEPS, VALUES, begin, finish, owners_of
 
 
 def missed(owners):
@@ -137,3 +138,16 @@ async def test_a_peer_that_returns_does_not_wait_for_one_that_has_ended_and_left
         await b.start(start)
         await finish([b])
         assert b.peer.model()[b.number] > 30
+
+
+@pytest.mark.parametrize(("hang_s", "stalls"), [(150, 0), (200, 1)])
+async def test_the_time_to_copy_a_large_model_is_no_stall(peers, monkeypatch, hang_s, stalls):
+    """Here the model takes as long as one of a billion weights may: 160 s."""
+    monkeypatch.setattr(waiting, "MIN_COPY_RATE", 4 * VALUES / 160)
+    _, b = owners = owners_of("ab", rounds=8)
+    b.hangs[4] = hang_s
+    async with peers() as start:
+        await begin(start, owners)
+        await finish(owners)
+        assert len(b.peer.saw("train.stalled")) == stalls
+        assert (await b.peer.call("node.info"))["saving_s"] == pytest.approx(640, abs=1)

@@ -12,8 +12,8 @@ import pytest
 
 import gossipd
 from cli.local.daemons import local_peer, wait_until
-from gossipd import daemon_process
-from gossipd.client import REFUSED, USAGE
+from gossipd import daemon_process, starting
+from gossipd.client import REFUSED, USAGE, Target
 
 pytestmark = [pytest.mark.cold, pytest.mark.posix("fork and /proc")]
 TOUR = Path(__file__).parents[2] / "examples" / "tour.toml"
@@ -164,3 +164,16 @@ def test_a_daemon_that_is_stopping_is_replaced_and_one_that_runs_is_not_detached
         first.call("node.stop")
         with gossipd.start("a", learner=False) as second:
             assert second.is_new
+
+
+@pytest.mark.parametrize(("saving_s", "exit_code"), [(60.0, 0), (0.0, -signal.SIGKILL)])
+def test_a_stopping_daemon_gets_the_time_that_its_models_need(monkeypatch, saving_s, exit_code):
+    def answer(target, method):
+        if saving_s:
+            process.stdin.close()  # it ends only after the fixed limit has passed
+        return {"saving_s": saving_s}
+
+    monkeypatch.setattr(starting, "call", answer)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        has_stopped = starting.wait_or_kill(process, Target(Path("control.sock")), 0.0)
+    assert (has_stopped, process.returncode) == (bool(saving_s), exit_code)

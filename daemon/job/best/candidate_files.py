@@ -17,6 +17,7 @@ import trio
 from daemon.job.exchange.downloads import SILENT_DONOR_S
 from daemon.job.exchange.inbox import NEWEST
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.waiting import copying_s
 from gossipd.system.files import remove, whole_file
 from gossipd.system.scratch import Scratch
 from learner.protocol.candidates import FOLDER
@@ -89,7 +90,7 @@ class CandidateFiles:
             self.active_at = trio.current_time()
             silence.deadline = self.active_at + SILENT_DONOR_S
 
-        with trio.move_on_after(SILENT_DONOR_S) as silence:
+        with trio.move_on_after(SILENT_DONOR_S + copying_s(self._size_bytes)) as silence:
             try:
                 _, data = await self._local.overlay.fetch(
                     peer, self._run, f"{STREAM} {sha256}", NEWEST, check=check, progress=on_progress

@@ -9,7 +9,7 @@ Rules kept here:
 - large files are written beside the rounds, with one export at a time. After its last round, this
   peer waits for them;
 - a script finishes only when all voters have the verdict's file, because its daemon may end with
-  it. That wait ends if nothing happens for QUIET_S;
+  it. That wait ends if nothing happens for QUIET_S, and the time to save a model;
 - a peer that cannot store a file answers without it, so a full disk makes no other voter wait;
 - a failure of the choice is reported, and never ends the training.
 """
@@ -45,6 +45,7 @@ from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import JointBest
 from daemon.job.state.round_result import RoundResult
+from daemon.job.state.waiting import saving_s
 from gossipd.system.files import remove
 from learner.protocol.candidates import CHOSEN, FOLDER
 from learner.protocol.messages import (
@@ -194,6 +195,7 @@ class JointChoice:
         return last_lines(self._local, self._tally(), has_file=has_file)
 
     async def _await_verdict(self) -> None:
+        quiet_s = QUIET_S + saving_s(self._local.progress)
         ballots = None
         changed_at = trio.current_time()
         while True:
@@ -209,7 +211,7 @@ class JointChoice:
             if tally.ballots != ballots:
                 ballots = tally.ballots
                 changed_at = now
-            elif now > max(changed_at, self._files.active_at) + QUIET_S:
+            elif now > max(changed_at, self._files.active_at) + quiet_s:
                 break
             else:
                 await self._until_news()

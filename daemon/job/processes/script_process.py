@@ -54,7 +54,7 @@ from learner.job.settings import Job
 FIRST_RESTART_S = 0.5
 MAX_RESTART_S = 60.0
 STABLE_S = 120.0
-SAVE_S = 30.0  # how long a script may take to save after it was told to finish
+SAVE_S = 30.0  # how long a script may take to save after it was told to finish, beside `saving_s`
 MISSING_MODULE = re.compile(r"ModuleNotFoundError: No module named '(\w+)'")
 IN_SANDBOX = Remedy(
     "it runs in a sandbox without the network; name its files in --train or learner.code_reads",
@@ -201,7 +201,7 @@ class ScriptProcess:
                 return notice.proof.at
         return 0
 
-    async def end(self, *, save_s: float = SAVE_S) -> None:
+    async def end(self, *, save_s: float) -> None:
         """Give the script `save_s` to end by itself, and then end it."""
         with trio.move_on_after(save_s):
             await self._ended.wait()

@@ -34,6 +34,7 @@ from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import REASON
+from daemon.job.state.waiting import saving_s
 from gossipd.script.runs.attached_runs import RUNS_FILE, read_runs, runs_file
 from learner.job import reasons
 
@@ -96,7 +97,7 @@ class QueueRunner:
 
     async def wait_for_script(self) -> None:
         """Give a script that was told to finish the time to save."""
-        with trio.move_on_after(SAVE_S):
+        with trio.move_on_after(SAVE_S + saving_s(self._local.progress)):
             while self._expected.has_launcher and self.running is not None:
                 await self._local.news()
 
@@ -153,7 +154,7 @@ class QueueRunner:
         """Wait for the end of the last run of a script that has ended. Returns '' if that comes."""
         if not entry.runs:
             return NOT_ATTACHED
-        with trio.move_on_after(END_S):
+        with trio.move_on_after(END_S + saving_s(self._local.progress)):
             while not self._experiments.is_finished(entry.runs[-1]) and not self._why_halted():
                 await self._local.news()
             return ""

@@ -14,6 +14,8 @@ With its next step the peer takes part again, and catches up (`daemon.job.traini
 
 Rules kept here:
 - each kind of command has its own usual gap, so a slow step or a slow evaluation is no stall;
+- any command may have to wait while the whole model is copied, as for a checkpoint or a joining
+  peer. So the time for that is added to each limit;
 - the long wait applies where skipping gains little: if fewer than `training.min_peers` peers would
   remain, and from the last round on. It also applies whenever the job sets `training.stall_s`;
 - while all peers are stalled, no peer is skipped, because all scripts may pause for validation at
@@ -142,10 +144,8 @@ class WatchedLearner:
                     local.send_state()
 
     def _limit_s(self, gaps_s: Sequence[float]) -> float:
-        if gaps_s:
-            limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s))
-        else:
-            limit_s = FIRST_STALL_S + copying_s(self._local.progress.model.size_bytes)
+        limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s)) if gaps_s else FIRST_STALL_S
+        limit_s += copying_s(self._local.progress.model.size_bytes)
         # A stall must be noticed before `training.stall_s` skips it. But allow at least two check
         # intervals, because scripts report their steps only once a second.
         if stall_s := self._job.training.stall_s:

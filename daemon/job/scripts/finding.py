@@ -41,6 +41,7 @@ from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments, Origin
 from daemon.job.scripts.waits import ScriptWaits
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.waiting import saving_s
 from gossipd.script.runs.config_values import Config, are_equal, config_in_words, run_in_words
 from learner.job.settings import Experiment, Job
 
@@ -470,14 +471,14 @@ class RunFinder:
     def _still_ending(self, posted: PostedJob) -> set[str]:
         """Return the members that are still ending a run that has ended here.
 
-        A Byzantine member may never end, so the set is empty after MAX_ENDING_S.
+        A Byzantine member may never end, so the set is empty after a time limit.
         """
         local = self._local
         now = trio.current_time()
         if self._ending_run != posted.run:
             self._ending_run = posted.run
             self._ending_since = now
-        if now > self._ending_since + MAX_ENDING_S:
+        if now > self._ending_since + MAX_ENDING_S + saving_s(local.progress):
             return set()
         neighbours = {
             peer

@@ -32,6 +32,7 @@ from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.contribution import read_tally
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.run_table import Outcome, job_key
+from daemon.job.state.waiting import copying_s
 from gossipd.system.files import remove
 from learner.job.reading import job_from_json
 from learner.job.settings import Experiment, Job
@@ -187,7 +188,7 @@ class MissedRuns:
         def on_progress(received: int, size: int) -> None:
             silence.deadline = trio.current_time() + SILENT_DONOR_S
 
-        with trio.move_on_after(SILENT_DONOR_S) as silence:
+        with trio.move_on_after(SILENT_DONOR_S + copying_s(max_bytes)) as silence:
             try:
                 offer, weights = await self._local.overlay.fetch(
                     peer, posted.run, f"{STREAM} {name}", NEWEST, check=check, progress=on_progress

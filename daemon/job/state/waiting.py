@@ -7,6 +7,8 @@ Rules kept here:
   Then the connection to this partner is too slow for a round, and both sides are told;
 - so with a single partner, or with equally slow connections, a round takes as long as the transfer;
 - a round does not wait for a transfer that has stalled;
+- a time limit within which a peer may handle a whole model grows with that model (`copying_s`,
+  `saving_s`), so that no large model fails for its size;
 - Byzantine peers may delay on purpose, so if b partners may be Byzantine, the b slowest partners
   cannot extend a round at will.
 """
@@ -18,6 +20,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from daemon.job.state.progress import Progress
+from gossipd.system.scratch import CHECKPOINT_COPIES
 from learner.job.settings import Job
 
 # In long rounds, peers report every REPORT_S that they are working. Others wait for a peer until
@@ -143,6 +146,11 @@ def copying_s(size_bytes: int) -> float:
     return size_bytes // MIN_COPY_RATE
 
 
+def saving_s(progress: Progress) -> float:
+    """Return what a time limit has to add where a learner or a script saves its training state."""
+    return copying_s(CHECKPOINT_COPIES * progress.model.size_bytes)
+
+
 def merge_patience_s(progress: Progress) -> float:
     """Return how long a step of the merge waits for a partner that takes part."""
     round_s = progress.results.pace_s  # the smoothed duration of a round
@@ -154,4 +162,5 @@ def end_patience_s(job: Job, progress: Progress) -> float:
     as at the run's end. The job's setting `training.stall_s` decides, unless it is 0.
     """
     rounds = max(PATIENCE_ROUNDS, RUN_FRACTION * progress.position.round)
-    return job.training.stall_s or max(MIN_PATIENCE_S, rounds * progress.waits.usual_round_s)
+    usual_s = max(MIN_PATIENCE_S, rounds * progress.waits.usual_round_s)
+    return job.training.stall_s or usual_s + saving_s(progress)

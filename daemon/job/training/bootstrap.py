@@ -38,6 +38,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import View
 from daemon.job.state.status_keeper import Scope
+from daemon.job.state.waiting import saving_s
 from daemon.job.training import preparation
 from gossipd.messages import Message
 from learner.job import reasons
@@ -113,7 +114,8 @@ class Bootstrapper:
             while not all_states_known(self._local.overlay, view, self._run):
                 await self._local.changed()
         # A Byzantine neighbour could claim to be loading for ever, so robust jobs wait less long.
-        with trio.move_on_after(TOO_FEW_DONORS_S if self._max_byzantine else LOADING_S):
+        loading_s = LOADING_S + saving_s(self._local.progress)
+        with trio.move_on_after(TOO_FEW_DONORS_S if self._max_byzantine else loading_s):
             while own_state.trained == 0 and view.is_loading(self._run):
                 await self._local.changed()
         await self.check_layout(own_state)

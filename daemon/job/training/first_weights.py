@@ -35,6 +35,7 @@ from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
 from daemon.job.state.run_table import number_or_id
+from daemon.job.state.waiting import copying_s
 from learner.job.settings import Job
 from learner.protocol.messages import HashModel, ModelHashed, ScriptTold, TellScript
 from overlay.wire.entries import State as MemberState
@@ -283,4 +284,5 @@ class FirstWeights:
         if local.pause:
             return f"{reason}; training is paused {local.pause}"
         may_come = leader in live and (state is None or state.life in EXPECTED)
-        return f"{reason}, at most {LEADER_S:g} s" if may_come and waited_s < LEADER_S else ""
+        limit_s = LEADER_S + copying_s(local.progress.model.size_bytes)
+        return f"{reason}, at most {limit_s:g} s" if may_come and waited_s < limit_s else ""

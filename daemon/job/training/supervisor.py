@@ -34,6 +34,7 @@ from daemon.job.processes.script_process import SAVE_S, ScriptProcess
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.closed_group import OUTSIDE
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.waiting import saving_s
 from daemon.job.training.configuration import Configuration
 from daemon.job.training.data_part import PartImpossible
 from daemon.job.training.data_use import record_use
@@ -69,7 +70,7 @@ AWAITS_TIME_SLICE = Status(
 APPROVE = Remedy(
     "look at it and approve it with: gossipctl job approve", page="look at it and approve it"
 )
-# How long a learner may take to save before it ends.
+# How long a learner may take to save before it ends, beside `saving_s`.
 SAVE_TIMEOUT_S = 600.0
 
 
@@ -239,7 +240,7 @@ class Supervisor:
         # While a run is starting or fetching its first model, there is nothing to save.
         if run is None or progress.state in (State.STARTING, State.BOOTSTRAPPING):
             return
-        with trio.move_on_after(SAVE_TIMEOUT_S) as scope:
+        with trio.move_on_after(SAVE_TIMEOUT_S + saving_s(progress)) as scope:
             # A signal to the process group may have ended the learner too. It has then saved.
             with contextlib.suppress(LearnerDied):
                 # Save without evaluating first, so that a slow evaluation loses no work.
@@ -256,15 +257,16 @@ class Supervisor:
         """
         posted = self._board.posted
         self._interruption = (self._local.progress.run, reason)
+        limit_s = SAVE_S + saving_s(self._local.progress)
         save_s = 0.0
         if self.current is not None and posted is not None and posted.job.trains_script:
             with (
                 contextlib.suppress(LearnerDied, LearnerFailed),
-                trio.move_on_after(SAVE_S) as scope,
+                trio.move_on_after(limit_s) as scope,
             ):
                 await self.current.ask(TellScript("finish", reason), ScriptTold)
             # A script whose learner has not even answered gets no further time to save.
-            save_s = 0.0 if scope.cancelled_caught else SAVE_S
+            save_s = 0.0 if scope.cancelled_caught else limit_s
         await self.script.end(save_s=save_s)
 
     def why_interrupted(self) -> str:

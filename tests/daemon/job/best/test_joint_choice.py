@@ -49,6 +49,7 @@ class Voter:
         self.progress = SimpleNamespace(
             position=SimpleNamespace(round=0),
             results=Results(),
+            model=SimpleNamespace(size_bytes=4),
             data=SimpleNamespace(fingerprint=""),
             withdrawals={},
             run="run",
