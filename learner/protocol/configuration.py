@@ -88,3 +88,5 @@ class Configured:
     revision: str = UNKNOWN_REVISION  # of the job's algorithm (`learner.algorithms.revisions`)
     large_frozen: str = ""  # for a script: the digest of its frozen weights without the small ones
     training: int = 0  # the checkpoint's count (`learner.slices.training`); 0 if it has none
+    needs: str = ""  # the memory and disk of a large built-in model, before its run begins here
+    lacks_room: bool = False  # whether less than that is free

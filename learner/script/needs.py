@@ -1,9 +1,11 @@
-"""Tells a script's owner what memory and disk a large model will need, and refuses what cannot fit.
+"""Tells an owner what memory and disk a large model will need, and refuses what cannot fit.
 
 The needs depend on the plan, which is not known yet. So there are two figures. The *usual* need is
 measured (`benchmarks.real_size`, `benchmarks.large_model`), and is only shown. The *least* need is
 what every plan certainly takes. Only that is a reason to refuse, and only if no other program could
 make room for it.
+
+The costs of scripts stand here, and those of built-in jobs in `learner.training.needs`.
 """
 
 from __future__ import annotations
@@ -35,12 +37,23 @@ MORE_DISK = "Free some space (gossipctl model list), or start gossipd with anoth
 
 @dataclass(frozen=True, slots=True)
 class Costs:
-    """An algorithm's bytes for each weight, beside the script's own."""
+    """An algorithm's bytes for each weight, beside those of any script."""
 
-    streamed: int
-    not_streamed: int  # with one partner
-    least_in_learner: int  # which count towards the daemon's limit, unlike what the script writes
-    checkpoint: int
+    streamed: float
+    not_streamed: float  # with one partner
+    least_in_learner: float  # which count towards the daemon's limit, unlike what a script writes
+    checkpoint: float
+    other_files: float = OTHER_FILES_BYTES
+    has_script: bool = True
+
+    @property
+    def disk(self) -> float:
+        return CHECKPOINTS * self.checkpoint + self.other_files
+
+    @property
+    def of_memory(self) -> str:
+        """The words after an amount of memory."""
+        return "of memory beside the script" if self.has_script else "of memory"
 
 
 # Whatever its plan, `scaffold` writes the lookahead and the correction, 2 bytes each. It also has
@@ -93,12 +106,13 @@ def _free_disk(folder: Path) -> float:
 
 def why_no_room(weights: int, costs: Costs, room: Room) -> Message:
     """Say why a model of so many exchanged weights cannot be trained; NO_MESSAGE if it may fit."""
-    model_bytes = BYTES_PER_VALUE * weights
     learner_bytes = costs.least_in_learner * weights
+    least_bytes = learner_bytes + (BYTES_PER_VALUE * weights if costs.has_script else 0)
+    model_bytes = min(BYTES_PER_VALUE, costs.checkpoint) * weights
     subject = f"its {weights:,} weights need at least"
-    if model_bytes + learner_bytes > room.machine_memory:
+    if least_bytes > room.machine_memory:
         return Message(
-            f"{subject} {data_size(model_bytes + learner_bytes)} of memory beside the script, and"
+            f"{subject} {data_size(least_bytes)} {costs.of_memory}, and"
             f" this machine has {data_size(room.machine_memory)}.",
             LESS_MEMORY,
         )
@@ -117,12 +131,17 @@ def why_no_room(weights: int, costs: Costs, room: Room) -> Message:
     return NO_MESSAGE
 
 
+def is_short(weights: int, costs: Costs, room: Room) -> bool:
+    """Whether less is free than a run usually needs without streaming."""
+    return costs.not_streamed * weights > room.free_memory or costs.disk * weights > room.free_disk
+
+
 def describe_needs(weights: int, costs: Costs, room: Room, *, may_stream: bool) -> str:
     """State the usual needs, with a warning if less is free."""
     most_bytes = costs.not_streamed * weights
     usual_bytes = costs.streamed * weights if may_stream else most_bytes
-    disk_bytes = (CHECKPOINTS * costs.checkpoint + OTHER_FILES_BYTES) * weights
-    memory = f"{data_size(usual_bytes)} of memory beside the script"
+    disk_bytes = costs.disk * weights
+    memory = f"{data_size(usual_bytes)} {costs.of_memory}"
     if usual_bytes < most_bytes:
         memory += f" ({data_size(most_bytes)} without streaming)"
     text = f"this run needs about {memory}, and {data_size(disk_bytes)} of disk"

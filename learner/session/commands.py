@@ -42,6 +42,7 @@ from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.kernels import loading
+from learner.metadata.checkpoint_metadata import checkpoint_files
 from learner.model import checkpoint
 from learner.model.vector import Layout
 from learner.privacy import budget
@@ -62,7 +63,7 @@ from learner.session.held_out import RunData
 from learner.session.joining import Joining
 from learner.session.local_model import LocalModel, accuracy_and_loss, take_steps
 from learner.session.pauses import Pause, Pauses
-from learner.training import assembly
+from learner.training import assembly, needs
 from learner.training.device import missing_gpu
 from learner.training.leaks import Leaks
 from learner.training.local_training import LocalTraining, Progress
@@ -138,12 +139,21 @@ class Session:
         self._script = self._script_trainer(command) if self._job.trains_script else None
         self._trainer: LocalTraining
         self._guard: BatchGuard | TurnGuard | None
+        self._needs = needs.Statement()  # a script is told its own
         if self._script is not None:
             self._trainer = self._script
             self._guard = self._script.guard
             self._device_warning = NO_MESSAGE
             return
-        trainer = assembly.one_peer(self._job, self._data, command.part, command.device, Secret())
+
+        def admit(model: torch.nn.Module, layout: Layout) -> None:
+            folder = Path(command.checkpoint_dir)
+            if not checkpoint_files(folder):  # a run that has begun goes on
+                self._needs = needs.check_room(self._job, model, layout, folder)
+
+        trainer = assembly.one_peer(
+            self._job, self._data, command.part, command.device, Secret(), admit=admit
+        )
         if self._job.training.guard and not self._job.privacy.active:
             trainer.guard = BatchGuard(trainer)
         self._trainer = trainer
@@ -258,6 +268,8 @@ class Session:
             meaning=tensors.meaning(self._facts, marks) if self._script else "",
             resumed_span=self._script.resumed_span if self._script else 1,
             training=self._gossip.training if self._gossip else 0,
+            needs=self._needs.text,
+            lacks_room=self._needs.is_warning,
         )
         return reply, self._description(public_marks)
 

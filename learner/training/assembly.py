@@ -11,7 +11,7 @@ import hashlib
 import json
 import logging
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import torch
 from torch import Tensor, nn
@@ -58,6 +58,8 @@ logger = logging.getLogger("learner")
 
 ORIGINAL = f"{ORIGINALS}original"  # the weight under an adapter
 
+Admit = Callable[[nn.Module, Layout], None]
+
 
 def one_peer(
     job: Job,
@@ -65,14 +67,16 @@ def one_peer(
     part: int,
     device: str = "cpu",
     random: Randomness | None = None,
+    *,
+    admit: Admit | None = None,
 ) -> Trainer:
     """Build the trainer of one peer, with the job's initial model. `device` is the setting
-    `learner.device`. For `random`, see `one_peer_on`. Raises LearnerError.
+    `learner.device`. For `random` and `admit`, see `one_peer_on`. Raises LearnerError.
     """
     chosen = choose(device)
     logger.info("computing on %s", chosen)
     samples = partition.take(dataset, job.partition, part, job.seed)
-    return one_peer_on(job, samples, part, chosen, random)
+    return one_peer_on(job, samples, part, chosen, random, admit=admit)
 
 
 def one_peer_on(
@@ -81,8 +85,12 @@ def one_peer_on(
     part: int,
     device: torch.device = CPU,
     random: Randomness | None = None,
+    *,
+    admit: Admit | None = None,
 ) -> Trainer:
     """Build the trainer of one peer that trains on all of `samples`. Raises LearnerError.
+
+    `admit` sees the model before any copy of it is made, and may refuse it.
 
     A real peer passes `random`, its source of secret random numbers. In a private job, the caller
     must then set the noise. The laboratory passes None: random numbers then follow from the job's
@@ -95,6 +103,8 @@ def one_peer_on(
         reason = f"the model cannot be moved to {device}: {error}"
         raise LearnerError("model", Message(reason, 'set learner.device = "cpu"')) from error
     layout = models.layout_of(model, job.model, samples.input_shape)
+    if admit is not None:
+        admit(model, layout)
     frozen = layout.frozen(model)
     is_live = random is not None
     source = random or Repeatable(seeds.generator(job.seed, part, "noise"))

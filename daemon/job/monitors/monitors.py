@@ -81,6 +81,10 @@ class Monitors:
             self._add(result)
         if configured.device_warning:
             self.warn("device", configured.device_warning)
+        if configured.lacks_room:
+            self.warn("room", Message(configured.needs))
+        elif configured.needs:
+            local.report("train.needs", {"reason": configured.needs})
         self._show()
 
     def add(self, result: RoundResult) -> None:

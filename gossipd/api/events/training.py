@@ -83,6 +83,12 @@ class TrainRetryEvent(TypedDict):
     restart_in_s: Annotated[float, "the time until the next try, in seconds"]
 
 
+class TrainNeedsEvent(TypedDict):
+    """A built-in job with a large model begins here, and there is room for it."""
+
+    reason: Annotated[str, "the memory and the disk that it needs, in words"]
+
+
 class TrainWarningEvent(TypedDict):
     """Training goes on, but the owner should look at it."""
 
@@ -195,6 +201,7 @@ INFORMATION: Mapping[str, object] = {
     "train.stalled": Annotated[PositionEvent, "This peer's training makes no progress."],
     "train.stall_ended": TrainStallEndedEvent,
     "train.bootstrapped": TrainBootstrappedEvent,
+    "train.needs": TrainNeedsEvent,
     "train.continued": TrainContinuedEvent,
     "train.rejoined": TrainRejoinedEvent,
     "train.finished": TrainFinishedEvent,
