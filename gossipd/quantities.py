@@ -9,6 +9,8 @@ if TYPE_CHECKING:
 
 MAX_FRACTION = 1.001  # a mean of fractions may exceed 1 by rounding
 
+MIN_SHOWN_BYTES = 1 << 25  # the progress of a smaller download or file is not shown
+
 
 def counted(count: int, noun: str) -> str:
     """Write a count with its noun: '1 round', '3 rounds'."""
@@ -56,3 +58,12 @@ def duration(seconds: float) -> str:
 def accuracy_scale(accuracy: float | None) -> float:
     """Return the value that stands for all records: 100 if a script reports per cent, else 1."""
     return 100.0 if accuracy is not None and accuracy > MAX_FRACTION else 1.0
+
+
+def progress_in_words(done_bytes: int, size_bytes: int) -> str:
+    """Return a text such as ': 30 % of 4.0 GB', or '' for a small file. It changes only with
+    each tenth, because a waiting script prints each new text."""
+    if size_bytes < MIN_SHOWN_BYTES:
+        return ""
+    tenths = min(10, 10 * done_bytes // size_bytes)
+    return f": {10 * tenths} % of {data_size(size_bytes)}"

@@ -5,7 +5,7 @@ measured (`benchmarks.real_size`, `benchmarks.large_model`), and is only shown. 
 what every plan certainly takes. Only that is a reason to refuse, and only if no other program could
 make room for it.
 
-The costs of scripts stand here, and those of built-in jobs in `learner.training.needs`.
+The costs of scripts stand here, and those of built-in jobs in `learner.session.needs`.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ from learner.schema import SchemaError
 from learner.script.outliers import TurnGuard
 from learner.script.shared_model import stored_layout
 from learner.script.trainer import ScriptTrainer
-from learner.session import candidates
+from learner.session import candidates, needs
 from learner.session.background_files import BackgroundFiles, Changes
 from learner.session.figures import why_not_chosen
 from learner.session.files import ModelFiles
@@ -63,7 +63,7 @@ from learner.session.held_out import RunData
 from learner.session.joining import Joining
 from learner.session.local_model import LocalModel, accuracy_and_loss, take_steps
 from learner.session.pauses import Pause, Pauses
-from learner.training import assembly, needs
+from learner.training import assembly
 from learner.training.device import missing_gpu
 from learner.training.leaks import Leaks
 from learner.training.local_training import LocalTraining, Progress

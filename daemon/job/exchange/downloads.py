@@ -15,7 +15,6 @@ from daemon.job.exchange.inbox import MODEL, NEWEST, Refuse, Unfit, check_fit
 from daemon.job.state.group import Group
 from daemon.job.state.trust import WRONG_ROUND
 from daemon.job.state.waiting import Transfer, copying_s, max_duration_s
-from gossipd.quantities import data_size
 from learner.protocol.channel import Buffer
 from overlay.identity.ids import short
 from overlay.transfer.data_link import FetchFailed
@@ -30,16 +29,6 @@ SILENT_DONOR_S = 60.0
 CHECK_S = 1.0
 # If b donors may be Byzantine, the last b models get this much time after the others have arrived.
 STRAGGLER_S = 5.0
-MIN_SHOWN_BYTES = 1 << 25  # the progress of a smaller download is not shown
-
-
-def progress_in_words(received_bytes: int, size_bytes: int) -> str:
-    """Return a text such as ': 30 % of 4.0 GB', or '' for a small download. It changes only with
-    each tenth, because a waiting script prints each new text."""
-    if size_bytes < MIN_SHOWN_BYTES:
-        return ""
-    tenths = min(10, 10 * received_bytes // size_bytes)
-    return f": {10 * tenths} % of {data_size(size_bytes)}"
 
 
 @dataclass(frozen=True, slots=True)

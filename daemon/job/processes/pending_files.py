@@ -11,9 +11,9 @@ from collections.abc import Callable
 
 import trio
 
-from daemon.job.exchange.downloads import progress_in_words
 from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed, run_in
 from daemon.job.state.status_keeper import StatusKeeper
+from gossipd.quantities import progress_in_words
 from learner.protocol.messages import CheckFile, FileChecked
 
 CHECK_S = 0.25  # how often the learner is asked about a file

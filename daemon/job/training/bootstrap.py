@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 import trio
 
-from daemon.job.exchange.downloads import ModelDownloads, progress_in_words
+from daemon.job.exchange.downloads import ModelDownloads
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, NEWEST
 from daemon.job.life import BOOTSTRAPPING, TRAINING, Activity, State
 from daemon.job.monitors.status_metrics import evaluate_last
@@ -41,6 +41,7 @@ from daemon.job.state.status_keeper import Scope
 from daemon.job.state.waiting import saving_s
 from daemon.job.training import preparation
 from gossipd.messages import Message
+from gossipd.quantities import progress_in_words
 from learner.job import reasons
 from learner.job.settings import Job
 from learner.protocol.messages import Bootstrap, Bootstrapped, Configured

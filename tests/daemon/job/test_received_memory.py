@@ -2,8 +2,8 @@
 
 import pytest
 
-from daemon.job.exchange.downloads import progress_in_words
 from daemon.job.received_memory import allocate_received
+from gossipd.quantities import progress_in_words
 from gossipd.system.scratch import MIN_FILE_BYTES, Scratch
 from learner.protocol.shared_memory import Pools, segment_of
 

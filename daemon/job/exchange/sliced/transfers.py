@@ -23,7 +23,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 import trio
 
-from daemon.job.exchange.downloads import SILENT_DONOR_S, progress_in_words
+from daemon.job.exchange.downloads import SILENT_DONOR_S
 from daemon.job.exchange.gossip.gathering import CHECK_S, Gathering
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, STREAM, Unfit
 from daemon.job.exchange.interface import Setup
@@ -31,6 +31,7 @@ from daemon.job.exchange.measurements.line_rates import LineRates
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed, run_in
 from daemon.job.state import waiting
 from daemon.job.state.trust import LAYOUT, SIZE
+from gossipd.quantities import progress_in_words
 from learner.job.plans import max_span
 from learner.job.sections.plan import STREAMING_SINCE
 from learner.protocol.channel import Buffer

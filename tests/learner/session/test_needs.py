@@ -11,7 +11,7 @@ from learner.model.vector import Layout
 from learner.protocol import messages
 from learner.script import needs
 from learner.script.needs import Room
-from learner.training.needs import costs_of
+from learner.session.needs import costs_of
 
 AMPLE = Room(free_memory=10**12, machine_memory=1e12, allowed_memory=1e12, free_disk=1e12)
 
