@@ -6,7 +6,6 @@ the number of such a file, or 0 if it is complete (`learner.session.background_f
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 
 import trio
@@ -30,6 +29,7 @@ class PendingFiles:
         self._learner = learner
         self._nursery = nursery
         self._followed: set[trio.Event] = set()
+        self._death: LearnerDied | None = None  # if a followed file was lost by that
 
     async def wait(self, pending: int, what: str) -> None:
         """Wait until a file is complete. Raises LearnerFailed, LearnerDied."""
@@ -49,17 +49,21 @@ class PendingFiles:
         return has_ended
 
     async def wait_for_followed(self) -> None:
-        """Wait for the end of all files that are followed now."""
+        """Wait for the end of all files that are followed now. Raises LearnerDied."""
         for has_ended in list(self._followed):
             await has_ended.wait()
+        if self._death is not None:
+            raise self._death
 
     async def _follow(self, pending: int, what: str, on_end: OnEnd, has_ended: trio.Event) -> None:
         try:
-            with contextlib.suppress(LearnerDied):  # the run notices that itself
-                await self._until_complete(pending, what)
-                on_end(None)
+            await self._until_complete(pending, what)
         except LearnerFailed as error:
             on_end(error)
+        except LearnerDied as death:
+            self._death = death
+        else:
+            on_end(None)
         finally:
             self._followed.remove(has_ended)
             has_ended.set()

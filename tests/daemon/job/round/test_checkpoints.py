@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from daemon.job.life import TRAINING
-from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.round.checkpoints import MAX_LOST_S, Checkpoints
 from daemon.job.state.progress import Checkpoint, Position, Progress
@@ -106,7 +106,7 @@ class SlowDisk:
             self.complete_at = trio.current_time() + 30
             return CheckpointSaved("", 7, 0.0, pending=1), b""
         if self.error and left_s <= 0:
-            raise LearnerFailed("disk", self.error)
+            raise self.error
         return FileChecked(round((30 - left_s) * 10**8), 3 * 10**9, left_s <= 0), b""
 
 
@@ -137,7 +137,7 @@ async def with_slow_disk(error=None):
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("error", [None, "the disk is full"])
+@pytest.mark.parametrize("error", [None, LearnerFailed("disk", "the disk is full")])
 async def test_a_pending_checkpoint_counts_only_when_it_is_complete(clock, error):
     async with with_slow_disk(error) as (made, shown, events, _):
         await made.save(in_background=True)
@@ -160,3 +160,10 @@ async def test_the_status_shows_each_tenth_of_a_checkpoint_that_is_awaited(clock
         assert shown.round == 7
         lines = [f"writing a checkpoint: {percent} % of 3.0 GB" for percent in range(0, 100, 10)]
         assert list(map(str, reasons)) == ["", *lines, ""]
+
+
+async def test_a_checkpoint_whose_learner_dies_does_not_pass_as_saved(clock):
+    async with with_slow_disk(LearnerDied("killed by SIGKILL")) as (made, shown, _, _):
+        with pytest.raises(LearnerDied):
+            await made.save()
+        assert shown.round == 0
