@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from daemon.job.life import State
-from gossipd.client import ControlError, Target, call
+from gossipd.client import MAX_TIMEOUT_S, ControlError, Target, call
 from gossipd.daemon_process import Lifetime, start_daemon
 from gossipd.launch import python_arguments
 from gossipd.starting import ask_to_stop, wait_or_kill
@@ -87,6 +87,10 @@ class LocalPeer:
     def call_about(self, job: str, method: str, **params: Any) -> Any:
         """Like `call`, but about the named job instead of the one that it trains."""
         return call(self.target._replace(job=job), method, params)
+
+    def export_model(self, path: Path) -> None:
+        """Let it write its model, however long that takes. Raises ControlError."""
+        call(self.target._replace(timeout_s=MAX_TIMEOUT_S), "model.export", {"path": str(path)})
 
     def approve(self) -> None:
         """Wait until the job has arrived, and approve it. Nobody is asked, because the same user

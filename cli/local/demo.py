@@ -267,7 +267,7 @@ class Demo:
     def _consensus_distance(self) -> float | None:
         paths = [peer.daemon.data_dir / "model.safetensors" for peer in self._peers]
         for peer, path in zip(self._peers, paths, strict=True):
-            peer.daemon.call("model.export", path=str(path))
+            peer.daemon.export_model(path)
         return distance_of_exports(paths)
 
     def _healed(self, killed: Peer) -> bool:

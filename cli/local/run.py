@@ -42,7 +42,7 @@ from cli.local.report import draw, report
 from cli.local.scripts import RunningScript, Script, running_scripts
 from cli.tables import number, percent
 from daemon.job.life import State
-from gossipd.client import MAX_TIMEOUT_S, TIMED_OUT, USAGE, ControlError, call
+from gossipd.client import TIMED_OUT, USAGE, ControlError
 from gossipd.installing import install_command
 from gossipd.printable import printable, unescaped
 from gossipd.starting import saving_s
@@ -431,8 +431,7 @@ def export_all(peers: Sequence[Peer], folder: Path) -> float | None:
     # `portable` rewrites a name that this system does not allow for a file.
     paths = [folder.absolute() / (file if is_name(file) else portable(file)) for file in files]
     for peer, path in zip(peers, paths, strict=True):
-        patient = peer.daemon.target._replace(timeout_s=MAX_TIMEOUT_S)  # the model may be large
-        call(patient, "model.export", {"path": str(path)})
+        peer.daemon.export_model(path)
     return distance_of_exports([p for p, peer in zip(paths, peers, strict=True) if not peer.lies])
 
 

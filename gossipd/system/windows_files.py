@@ -131,7 +131,7 @@ def is_private_acl(acl: Any) -> bool:
 def make_sparse(descriptor: int) -> None:
     """Let a file that is open for writing have ranges that take no space, and read as zeros."""
     with _os_errors():
-        win32file.DeviceIoControl(msvcrt.get_osfhandle(descriptor), FSCTL_SET_SPARSE, None, None)
+        win32file.DeviceIoControl(msvcrt.get_osfhandle(descriptor), FSCTL_SET_SPARSE, None, 0)
 
 
 def sync_folder(folder: Path) -> None:

@@ -45,6 +45,9 @@ class FakeDaemon:
             save_file({"w": numpy.ones(2, numpy.float32)}, params["path"])
         return {"members": 3}
 
+    def export_model(self, path):
+        self.call("model.export", path=str(path))
+
     def ask(self, method, **params):
         world = self.world
         if method == "overlay.members":
