@@ -81,8 +81,6 @@ class BackgroundFiles:
 
     def before(self, command: messages.Message, layout: Layout) -> None:
         """Write the values that a command may change."""
-        if isinstance(command, messages.CheckFile):
-            return
         for pending in self._pending.values():
             if pending.changes is Changes.BY_FRAGMENT:
                 pending.file.contents.write_values(_changed_by(command, layout))

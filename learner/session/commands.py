@@ -13,7 +13,7 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -204,6 +204,8 @@ class Session:
 
         With secure aggregation, the command then sees the joint model, without this peer's update.
         """
+        if isinstance(command, messages.CheckFile):  # it comes often, and uses no model
+            return nullcontext()
         self._background.before(command, self._layout)
         return self._exchange.serving(command)
 

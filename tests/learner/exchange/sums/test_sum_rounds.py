@@ -9,6 +9,7 @@ from torch import nn
 from learner.exchange.sums.repeats import longest_fresh_span, why_repeated
 from learner.job.plans import Turn
 from learner.protocol import messages, sums
+from learner.session import background_files
 from learner.session.pauses import Pauses
 from tests.learner.exchange.sums.members import add_up, but, ordinary, run_round, secure_job
 from tests.learner.test_fine_tuning import case, job_of  # noqa: F401
@@ -281,3 +282,16 @@ def test_the_longest_turn_of_a_plan_does_not_repeat(records, span):
     assert longest_fresh_span(records=records, drawn_each_round=100) == span
     repeats = why_repeated(secure_job(), records=records, drawn=100 * span)
     assert bool(repeats) == (records == 125)
+
+
+def test_a_question_about_a_pending_file_does_not_copy_the_model(members, monkeypatch):
+    """The daemon asks four times a second, also while the member has its own update."""
+    monkeypatch.setattr(background_files, "MIN_BACKGROUND_BYTES", 0)
+    member, *_ = members(secure_job())
+    member.train(1)
+    saved = member.ask(messages.SaveCheckpoint(in_background=True))
+    copies = []
+    monkeypatch.setattr(member.trainer, "put", copies.append)
+    member.ask(messages.CheckFile(saved.pending))
+    member.learner.close()
+    assert not copies
