@@ -6,8 +6,8 @@ task `follow` fetches candidates meanwhile, so no round waits for a download.
 Rules kept here:
 - the learner is asked only between rounds, or after the end;
 - the best model so far is exported at once, so it is there after a stop or a crash too;
-- large files are written beside the rounds, with one export at a time. After its last round, this
-  peer waits for them;
+- large files are written beside the rounds, with one export at a time. So a large model's export
+  begins only after a later round. After its last round, this peer waits for them;
 - a script finishes only when all voters have the verdict's file, because its daemon may end with
   it. That wait ends if nothing happens for QUIET_S, and the time to save a model;
 - a peer that cannot store a file answers without it, so a full disk makes no other voter wait;
@@ -102,6 +102,7 @@ class JointChoice:
         self._exporting: Verdict | None = None  # what it is about to have
         self._export_ended: trio.Event | None = None
         self._unwritten: set[str] = set()  # this peer's candidates whose files are pending
+        self._is_export_postponed = False  # because the best candidate had no file yet
         self._closed_round = 0  # of the newest candidate that was closed
         self._round_s = 0.0  # of the last round with steps and without an evaluation
         self._cost_s = 0.0  # of the last candidate, with the scoring of fetched ones since
@@ -160,6 +161,8 @@ class JointChoice:
                 await self._advance()
                 return
             began = trio.current_time()
+            if self._is_export_postponed:  # the new candidate may beat it, and be pending in turn
+                await self._export_best_so_far()
             # A round that is repeated after a restart keeps its first model, which may be the best.
             if self._ballot.entry_at(Place(result.round)) is None:
                 await self._offer(Place(result.round))
@@ -317,10 +320,7 @@ class JointChoice:
         if verdict is not None:
             await self._accept(verdict)
         elif self._ballot.verdict is None:
-            if (best := tally.best()) is not None:
-                await self._export_own_copy(best, tally)
-            elif self._own.scores_other_weights and self._exported is not None:
-                self._remove_export()  # the scores that chose it were taken back
+            await self._export_best_so_far()
         self._drop_beaten()
         self._show_candidates()
         self._own.publish()
@@ -383,10 +383,20 @@ class JointChoice:
             self._rescored.add(candidate.place)
         self._cost_s += trio.current_time() - began
 
+    async def _export_best_so_far(self) -> None:
+        tally = self._tally()
+        if (best := tally.best()) is not None:
+            await self._export_own_copy(best, tally)
+        elif self._own.scores_other_weights and self._exported is not None:
+            self._remove_export()  # the scores that chose it were taken back
+
     async def _export_own_copy(self, best: Candidate, tally: Tally) -> None:
         """Export a choice that is not final, for which the others' bits are worth no download."""
         own = self._ballot.entry_at(best.place)
-        if own is None or not self._files.has(own.sha256):  # its file may be pending
+        if own is None:
+            return
+        self._is_export_postponed = not self._files.has(own.sha256)
+        if self._is_export_postponed:
             return
         if own.is_held and self._me in best.answers:
             await self._export(tally.as_verdict(Candidate(best.place, own.sha256, best.answers)))

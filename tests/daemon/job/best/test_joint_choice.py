@@ -377,3 +377,16 @@ async def test_a_large_candidate_that_cannot_be_written_is_let_go(tmp_path, cloc
         assert voter.held == [1]
     await voter.skip(2)
     assert (voter.held, voter.chosen) == ([], [])
+
+
+async def test_a_large_model_that_improves_in_every_round_is_exported(tmp_path, clock):
+    """Whenever a round ends, its new best candidate is still pending."""
+    async with trio.open_nursery() as nursery:
+        voter = LargeVoter(tmp_path, nursery)
+        voter.best_round = 100
+        best_rounds = []
+        for number in range(1, 5):
+            await voter.train(number)
+            await trio.sleep(voter.WRITE_S + 1)
+            best_rounds.append(voter.best)
+    assert best_rounds == [None, 1, 2, 3]
