@@ -43,13 +43,15 @@ class CandidateFiles:
         self._scratch = Scratch(folder.parent)
         self._layout = layout
         self._size_bytes = size_bytes
+        for unfinished in self._folder.glob(".*"):  # of a learner or a daemon that was killed
+            self.delete(unfinished.name)
 
     def has(self, sha256: str) -> bool:
         return (self._folder / sha256).is_file()
 
-    def delete(self, sha256: str) -> None:
+    def delete(self, name: str) -> None:
         with contextlib.suppress(OSError):  # a leftover file only uses disk space
-            remove(self._folder / sha256)
+            remove(self._folder / name)
 
     def keep_only(self, kept: Container[str]) -> None:
         for path in self._folder.glob("*"):

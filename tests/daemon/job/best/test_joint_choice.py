@@ -390,3 +390,11 @@ async def test_a_large_model_that_improves_in_every_round_is_exported(tmp_path, 
             await trio.sleep(voter.WRITE_S + 1)
             best_rounds.append(voter.best)
     assert best_rounds == [None, 1, 2, 3]
+
+
+async def test_a_candidate_that_a_crash_has_left_unfinished_is_deleted(tmp_path):
+    (tmp_path / FOLDER).mkdir()
+    unfinished = tmp_path / FOLDER / f".{'a' * 64}.1234.tmp"
+    unfinished.touch()
+    await Voter(tmp_path).train(1)
+    assert not unfinished.exists()
