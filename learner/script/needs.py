@@ -58,7 +58,7 @@ class Costs:
 
 # Whatever its plan, `scaffold` writes the lookahead and the correction, 2 bytes each. It also has
 # the remainder and the last tracker, or else the start and the momentum, 4 and 2 bytes.
-CORRECTED = Costs(streamed=28, not_streamed=34, least_in_learner=10, checkpoint=14)
+CORRECTED = Costs(streamed=27, not_streamed=34, least_in_learner=10, checkpoint=14)
 UNCORRECTED = Costs(streamed=20, not_streamed=20, least_in_learner=0, checkpoint=14)
 AVERAGED = Costs(streamed=14, not_streamed=16, least_in_learner=0, checkpoint=8)
 UNTRAINED = Costs(streamed=4, not_streamed=4, least_in_learner=0, checkpoint=4)
