@@ -250,7 +250,7 @@ def test_a_script_with_arrays_goes_on_after_a_streamed_entry(learner, training):
     script.ended()
 
 
-def editing(edit, *, at):
+def editing(edit, *, at, untracked=True):
     """Return a script whose 4 layers each fill a fragment. It takes small random steps."""
 
     def train():
@@ -264,7 +264,7 @@ def editing(edit, *, at):
             optimizer.step()
             if peer.steps_done in at:
                 for weight in weights:
-                    edit(weight.data)
+                    edit(weight.data if untracked else weight.detach())
             peer.step()
         return torch.stack(list(weights)).detach()
 
@@ -282,8 +282,29 @@ def test_an_edit_reaches_every_fragment(folder, training, step, rows):
     assert (weights - expected).abs().max() < 0.1
 
 
-def test_what_a_script_does_after_each_step_is_no_edit(folder, training, monkeypatch):
-    script = editing(lambda weight: weight.mul_(0.9), at=range(40))
+@pytest.mark.parametrize("step", [11, 12, 18, 19, 21, 24, 39])
+def test_a_loaded_value_arrives_however_little_it_differs(folder, training, step):
+    def train():
+        weights = nn.ParameterList(torch.zeros(8) for _ in range(4))
+        optimizer = torch.optim.SGD(weights.parameters(), 1.0)
+        peer = gossipd.attach(weights, optimizer)
+        while not peer.finished:
+            for weight in weights:  # the last value stands still
+                weight.grad = torch.tensor([-1.0, 1, -1, 1, -1, 1, -1, 0])
+            optimizer.step()
+            if peer.steps_done == step:
+                for weight in weights:
+                    weight.detach()[7] = 1
+            peer.step()
+        return torch.stack(list(weights)).detach()
+
+    weights, _ = final_model(folder, training, train, algorithm="dpsgd")
+    assert weights[:, 7].tolist() == pytest.approx([1] * 4, abs=0.2)
+
+
+@pytest.mark.parametrize("untracked", [True, False])
+def test_what_a_script_does_after_each_step_is_no_edit(folder, training, monkeypatch, untracked):
+    script = editing(lambda weight: weight.mul_(0.9), at=range(40), untracked=untracked)
     weights, _ = final_model(folder, training, script, algorithm="dpsgd")
-    monkeypatch.setattr("gossipd.script.transport.fragments.edited_tensors", lambda *_: set())
+    monkeypatch.setattr("gossipd.script.transport.fragments.Fragments._edited", lambda *_: set())
     assert weights.equal(final_model(folder, training, script, algorithm="dpsgd")[0])

@@ -1,10 +1,10 @@
 """Tells a script's edits of a fragment in flight from its steps.
 
 A result overwrites its fragment, and so drops the steps of the flight. But a script may also have
-set weights: it has initialized a layer anew, merged an adapter, or loaded a file. No hook sees all
-of that, so edits are told by their size. A tensor counts as *edited* if it has moved much further
-in flight than in the rest of its turn, and than the result would move it. It then keeps its values,
-which leave in the next turn.
+set weights: it has initialized a layer anew, merged an adapter, or loaded a file. An *edited*
+tensor keeps its values, which leave in the next turn. `gossipd.script.model.script_writes` notices
+most edits. This module tells the others by their size: the tensor has moved much further in flight
+than in the rest of its turn, and than the result would move it.
 
 Rules kept here:
 - only samples are compared, and only at a leg's end. An edit of a few values may be missed;

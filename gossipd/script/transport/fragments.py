@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from gossipd.script.model.buckets import COPY_VALUES, Bucket, Downloads, batches, norms
 from gossipd.script.model.flight_edits import Sample, edited_tensors, take_samples
 from gossipd.script.model.pieces import Piece, Range, pieces_in
+from gossipd.script.model.script_writes import ScriptWrites
 from gossipd.script.model.shares import Shares
 from gossipd.script.model.tensors import Ranges, Tensors, dimension, local_shard
 from gossipd.script.processes.ranks import Ranks
@@ -36,7 +37,10 @@ if TYPE_CHECKING:
 class Fragments:
     """The fragments of one attachment. All processes call these methods."""
 
-    def __init__(self, tensors: Tensors, attachment: Attachment, ranks: Ranks) -> None:
+    def __init__(
+        self, tensors: Tensors, attachment: Attachment, ranks: Ranks, writes: ScriptWrites
+    ) -> None:
+        self._writes = writes
         self._tensors = tensors
         self._ranks = ranks
         self._trained = dimension(tensors.parameters)
@@ -72,6 +76,7 @@ class Fragments:
         downloads.start(self._outgoing(pieces, area), self._write_values)
         self._in_flight = leg
         self._sent_samples = self._samples(pieces, leg.weights)
+        self._writes.on_sent(self._numbers_in(leg.weights))
         self._sent_zeros = [None] * len(pieces)
         for bucket, _, numbers, zeros in _zeros_in(pieces):
             for number, mask in zip(numbers, bucket.views(zeros), strict=True):
@@ -147,7 +152,14 @@ class Fragments:
         """Return the ids of the weights that the script has edited in flight."""
         weights = self._tensors.current_parameters()
         numbers = edited_tensors(self._sent_samples, self._samples(pieces, part), self._ranks)
+        numbers = numbers.union(*self._ranks.collected(self._writes.edited(self._numbers_in(part))))
         return {id(weights[number]) for number in numbers}
+
+    def _numbers_in(self, part: Range) -> set[int]:
+        """Return the numbers of the weights that have values in a range, in any process."""
+        weights = self._tensors.current_parameters()
+        ids = {id(piece.weight) for piece in pieces_in(weights, part)}
+        return {number for number, weight in enumerate(weights) if id(weight) in ids}
 
     def _write_values(self, pairs: Iterable[tuple[Tensor, Tensor]]) -> None:
         self.has_moved |= self._tensors.write_all(pairs, is_loaded=True)

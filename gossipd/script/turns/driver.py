@@ -140,12 +140,14 @@ class Turns:
         self.local.forget_steps()
         self._handle(Script.ATTACHED)
         self._wait_for_learner()
+        self._handover.writes.resume()
 
     def after_step(self, *, tells_of_changes: bool = False) -> None:
         """Answer the learner, and offer the weights at the end of a turn. `tells_of_changes` is
         true if the script learns from this call whether it has got the joint model."""
         self._may_borrow_model = tells_of_changes
         self._is_ending = False
+        self._handover.writes.pause()
         self.local.after_step()
         self._end_loan_after_step()
         if self._state.must_wait(self.steps.taken):
@@ -166,6 +168,7 @@ class Turns:
                 self._offer()
         self._update_peer_round()
         self._handle(Script.STEPPED)
+        self._handover.writes.resume()
 
     def end_turn(self, samples: int) -> None:
         """Offer a turn that was trained in one call on `samples` records, and wait for the next."""

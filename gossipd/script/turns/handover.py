@@ -25,6 +25,7 @@ from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.model.buckets import Downloads
 from gossipd.script.model.fingerprint import Fingerprint
 from gossipd.script.model.pieces import Range
+from gossipd.script.model.script_writes import ScriptWrites
 from gossipd.script.model.tensors import Ranges, Tensors, Weights, dimension
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.model.unshared import UnsharedWatcher
@@ -76,6 +77,7 @@ class Handover:
         self._has_overlap = False
         self.leg: Leg | None = None  # of the last turn, if that is streamed
         self.loans = Loans(ranks)
+        self.writes = ScriptWrites()
         self._fragments: Fragments | None = None  # of the attachment, if it can stream
         self._judges_fragment = False  # false if the guard has to look at all weights
         self._arrived: list[Range] = []  # the weights that were overwritten since the last turn
@@ -102,7 +104,7 @@ class Handover:
         self._has_overlap = False
         self.leg = None
         if isinstance(self._weights, Tensors):
-            self._fragments = Fragments(self._weights, attachment, self._ranks)
+            self._fragments = Fragments(self._weights, attachment, self._ranks, self.writes)
         if attachment.welcome.has_guard:
             self._recovery.on_attached(attachment)
         if attachment.welcome.has_secure_aggregation:
@@ -119,6 +121,7 @@ class Handover:
     def begin_turn(self, attachment: Attachment, turn: Turn) -> None:
         """Prepare for what the turn will hand over."""
         self.leg = turn.leg
+        self.writes.follow(() if turn.leg is None else self._trained.exchanged_parameters())
         self.judge_whole_model()
         if turn.leg is None and turn.delay:
             self._expect_overlap(attachment)
