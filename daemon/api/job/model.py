@@ -31,6 +31,7 @@ from daemon.job.posting.posted_job import is_run_name
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.reach import reach_of
 from daemon.job.provenance.sealing import seal
+from daemon.job.provenance.statements import Provenance
 from daemon.job.scripts.last_complete import FILE as LAST_COMPLETE_FILE
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir
 from daemon.results.contributions import provenance_for_export
@@ -46,6 +47,7 @@ from gossipd.api.models import (
 )
 from gossipd.api.parameters import RunName, WantsBest, WantsLastComplete, WantsPersonal
 from gossipd.messages import Message, Remedy
+from gossipd.quantities import progress_in_words
 from gossipd.system.files import is_disk_full, remove
 from learner.metadata.checkpoint_metadata import RECORDS, SPLIT
 from learner.metadata.model_figures import BEST, LAST, about_export
@@ -134,9 +136,7 @@ async def export(
         await _add_personal(target, stored)
     provenance = await provenance_for_export(job, run)
     with _file_errors():
-        # `seal` adds the provenance and the signature to the file, and returns its new size.
-        signer = job.local.overlay.signer
-        exported["size_bytes"] = await trio.to_thread.run_sync(seal, target, provenance, signer)
+        exported["size_bytes"] = await _seal(job, target, provenance)
     if not best or last_complete:
         return exported
     # If the run has no best model, the last one was written. So say which model the file has, and
@@ -179,6 +179,21 @@ async def export_folder(
         remove(file)
     size = sum([(await trio.Path(target / name).stat()).st_size for name in files])
     return {**exported, "path": folder, "size_bytes": size, "files": files}
+
+
+async def _seal(job: LocalJob, file: Path, provenance: Provenance) -> int:
+    """Sign an export, and show the progress of a large one. Returns its size. Raises OSError."""
+    shown = ""
+    token = trio.lowlevel.current_trio_token()
+    with job.local.status.remarking() as remark:
+
+        def show(done_bytes: int, size_bytes: int) -> None:
+            nonlocal shown
+            if (progress := progress_in_words(done_bytes, size_bytes)) != shown:
+                shown = progress
+                token.run_sync_soon(remark, f"signing the exported model{progress}")
+
+        return await trio.to_thread.run_sync(seal, file, provenance, job.local.overlay.signer, show)
 
 
 async def _personal_file(job: LocalJob, run: str, best: bool, last_complete: bool) -> Path:

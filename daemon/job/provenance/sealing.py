@@ -17,7 +17,7 @@ import hashlib
 import json
 import re
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Annotated, Any
@@ -107,7 +107,12 @@ class Verified:
     exporter: Certified | None
 
 
-def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
+def seal(
+    path: Path,
+    provenance: Provenance,
+    signer: Signer,
+    on_progress: Callable[[int, int], None] = lambda done_bytes, size_bytes: None,
+) -> int:
     """Put a provenance into an exported file and sign it, atomically. Returns the file's size in
     bytes. Raises OSError, and ValueError for a file that is not safetensors."""
     # `word(purpose, fields)` signs the fields, and returns this peer's chain and the signature.
@@ -137,10 +142,15 @@ def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
         header_bytes = json.dumps({METADATA: metadata, **header}, separators=(",", ":")).encode()
         # Pad the header, so that the tensors' values begin at a multiple of 8.
         header_bytes += b" " * (-len(header_bytes) % 8)
-        file.write(len(header_bytes).to_bytes(PREFIX_BYTES, "little") + header_bytes)
-        shutil.copyfileobj(source, file, PIECE_BYTES)
-        size = file.tell()
-        digest = _file_sha256(file)
+        beginning = len(header_bytes).to_bytes(PREFIX_BYTES, "little") + header_bytes
+        file.write(beginning)
+        sha256 = hashlib.sha256(beginning)  # the seal is still zeros, as `_file_sha256` has it
+        size = len(beginning) + path.stat().st_size - source.tell()
+        while piece := source.read(PIECE_BYTES):
+            file.write(piece)
+            sha256.update(piece)
+            on_progress(file.tell(), size)
+        digest = sha256.hexdigest()
         _, signature = signer.word(EXPORT, (digest,))
         file.seek(SEAL_AT)
         file.write((digest + signature.hex()).encode())

@@ -79,6 +79,14 @@ def test_verify_names_the_network_the_sites_and_the_inherited_ones(
     assert "\x1b" not in text
 
 
+def test_sealing_tells_its_progress(file, provenance, signers, monkeypatch):
+    monkeypatch.setattr("daemon.job.provenance.sealing.PIECE_BYTES", 8)
+    told = []
+    size = seal(file, provenance, signers[0], lambda *progress: told.append(progress))
+    assert told[-1] == (size, size) == (file.stat().st_size, size)
+    assert size - 8 <= told[-2][0] < size
+
+
 def test_a_sealed_file_is_safetensors_with_all_that_it_had(file, provenance, signers, model):
     seal(file, provenance, signers[0])
     first = file.read_bytes()
