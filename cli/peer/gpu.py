@@ -16,7 +16,9 @@ WITHOUT_GPU = 'To train without the GPU, set learner.device = "cpu". A script ch
 
 def add_commands(commands: Any) -> None:
     """Declare the command."""
-    about = described("try this machine's GPU, and print a report", "gossipd gpu")
+    about = described(
+        "try this machine's GPU, time a step and a sync, and print a report", "gossipd gpu"
+    )
     command = commands.add_parser("gpu", **about)
     command.add_argument(
         "--device",

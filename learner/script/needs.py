@@ -25,6 +25,7 @@ from learner.job.settings import Job
 MIN_WEIGHTS = 30_000_000  # a smaller model needs less than a gigabyte, which is not worth a line
 # Of disk, in bytes a weight: the best model, one candidate, and a download of the joint state.
 OTHER_FILES_BYTES = 16
+PROCESS_BYTES = 400e6  # of the daemon and its learner, with any model
 CHECKPOINTS = 3  # two are kept while the next one is written
 
 LESS_MEMORY = "Freeze layers, train adapters (LoRA), or use a machine with more memory"
@@ -109,7 +110,7 @@ def why_no_room(weights: int, costs: Costs, room: Room) -> Message:
     learner_bytes = costs.least_in_learner * weights
     least_bytes = learner_bytes + (BYTES_PER_VALUE * weights if costs.has_script else 0)
     model_bytes = min(BYTES_PER_VALUE, costs.checkpoint) * weights
-    subject = f"its {weights:,} weights need at least"
+    subject = f"the model's {weights:,} weights need at least"
     if least_bytes > room.machine_memory:
         return Message(
             f"{subject} {data_size(least_bytes)} {costs.of_memory}, and"
@@ -124,8 +125,9 @@ def why_no_room(weights: int, costs: Costs, room: Room) -> Message:
         )
     if model_bytes > room.free_disk and costs is not UNTRAINED:  # a score needs no checkpoint
         return Message(
-            f"{subject} {data_size(model_bytes)} of disk for one checkpoint, and the daemon's data"
-            f" directory has {data_size(room.free_disk)} free.",
+            f"{subject} {data_size(model_bytes)} of disk for one checkpoint, and about"
+            f" {data_size(costs.disk * weights)} for the run. The daemon's data directory has"
+            f" {data_size(room.free_disk)} free.",
             MORE_DISK,
         )
     return NO_MESSAGE
@@ -133,13 +135,14 @@ def why_no_room(weights: int, costs: Costs, room: Room) -> Message:
 
 def is_short(weights: int, costs: Costs, room: Room) -> bool:
     """Whether less is free than a run usually needs without streaming."""
-    return costs.not_streamed * weights > room.free_memory or costs.disk * weights > room.free_disk
+    most_bytes = PROCESS_BYTES + costs.not_streamed * weights
+    return most_bytes > room.free_memory or costs.disk * weights > room.free_disk
 
 
 def describe_needs(weights: int, costs: Costs, room: Room, *, may_stream: bool) -> str:
     """State the usual needs, with a warning if less is free."""
-    most_bytes = costs.not_streamed * weights
-    usual_bytes = costs.streamed * weights if may_stream else most_bytes
+    most_bytes = PROCESS_BYTES + costs.not_streamed * weights
+    usual_bytes = PROCESS_BYTES + costs.streamed * weights if may_stream else most_bytes
     disk_bytes = costs.disk * weights
     memory = f"{data_size(usual_bytes)} {costs.of_memory}"
     if usual_bytes < most_bytes:

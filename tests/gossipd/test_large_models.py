@@ -109,12 +109,13 @@ def test_a_model_is_scored_although_the_disk_is_full():
 def test_the_needs_come_with_a_warning_if_less_is_free():
     text = describe_needs(BILLION, CORRECTED, AMPLE, may_stream=True)
     assert re.fullmatch(r"this run needs about \S+ GB of memory .* without streaming.* disk", text)
+    assert "about 1.2 GB" in describe_needs(30_000_000, CORRECTED, AMPLE, may_stream=True)
     tight = replace(AMPLE, free_memory=15 * BILLION, free_disk=20e9)
     text = describe_needs(BILLION, CORRECTED, tight, may_stream=False)
     assert "streaming" not in text
     assert "only 15.0 GB of memory are free" in text
     assert "only 20.0 GB of disk are free" in text
-    only_streamed = replace(AMPLE, free_memory=CORRECTED.streamed * BILLION)
+    only_streamed = replace(AMPLE, free_memory=needs.PROCESS_BYTES + CORRECTED.streamed * BILLION)
     assert "plan.fragments" in describe_needs(BILLION, CORRECTED, only_streamed, may_stream=True)
 
 
@@ -126,7 +127,7 @@ def test_a_refused_script_keeps_its_model_and_may_come_again(learner, training, 
     first_weights = model.weight.detach().clone()[0]
 
     def attach_twice():
-        with pytest.raises(Refused, match="its 30 weights need at least 120 B of disk"):
+        with pytest.raises(Refused, match="model's 30 weights need at least 120 B of disk"):
             gossipd.attach(model)
         gossipd.attach(model)
 

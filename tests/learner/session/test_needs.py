@@ -25,6 +25,7 @@ def small_job(small_job):
 def configured_with(configure, small_job, monkeypatch):
     """Configure a job of 650 weights, with SGD and momentum, in a room with these changes."""
     monkeypatch.setattr(needs, "MIN_WEIGHTS", 0)
+    monkeypatch.setattr(needs, "PROCESS_BYTES", 0)
 
     def answer(learner=None, **changes):
         monkeypatch.setattr(Room, "at", lambda folder: replace(AMPLE, **changes))
