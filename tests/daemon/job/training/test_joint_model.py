@@ -186,8 +186,8 @@ async def test_initial_models_that_differ_between_machines_become_one(
 ):
     one_peer, count = assembly.one_peer, iter(range(9))
 
-    def on_another_machine(*arguments):
-        trainer = one_peer(*arguments)
+    def on_another_machine(*arguments, **options):
+        trainer = one_peer(*arguments, **options)
         trainer.x[0, 0] += 1e-6 * next(count)
         return trainer
 
