@@ -22,6 +22,7 @@ def install_as_the_manual_says(folder):
     [command] = [block for block in blocks(manual) if "--no-deps" in block]
     environment = Environment(folder / "environment")
     shutil.copy(wheel_of(), folder)
+    shutil.copy(ROOT / "constraints.txt", folder)
     pip = f'pip() {{ "{sys.executable}" -m pip --python "{environment.bin}/python" "$@"; }}'
     run("bash", "-ec", f"{pip}\n{command}", cwd=folder)
     return environment
