@@ -28,7 +28,9 @@ def data_size(count: float) -> str:
 
 
 def factor_in_words(factor: float) -> str:
-    """Describe the factor by which `scaffold` shortens a script's steps."""
+    """Describe the factor by which `scaffold` shortens a script's steps; '' if it hardly does."""
+    if round(factor, 2) >= 1:
+        return ""
     return f"scaled by {factor:.2f}, to keep the joint model steady (gossipd manual algorithms)"
 
 

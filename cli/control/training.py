@@ -174,13 +174,11 @@ def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
     if not time or time["steps_share"] is None:
         return []
     rounds = counted(time["rounds"], "round")
-    # The factor by which `scaffold` has shortened the last steps.
-    factor = time["step_factor"]
     return [
         ("in steps", f"{100 * time['steps_share']:.0f} % of the time, in the last {rounds}"),
         ("traffic", f"{size(time['bytes_sent'])} sent, {size(time['bytes_received'])} received"),
         ("plan", plan_in_words(time["plan"]) if time["plan"] else None),
-        ("steps", factor_in_words(factor) if factor < 1 else None),
+        ("steps", factor_in_words(time["step_factor"]) or None),
         ("whole models", time.get("whole_models") or None),
         ("limited by", f"{time['limit']}; {time['advice']}" if time["limit"] else None),
         ("left out", time["too_slow"] or None),

@@ -1,7 +1,7 @@
 import pytest
 
 from cli import tables
-from gossipd.quantities import duration
+from gossipd.quantities import duration, factor_in_words
 
 
 def test_columns_fit_their_content_and_numbers_are_right_aligned():
@@ -63,3 +63,8 @@ def test_pairs_are_aligned_and_leave_out_missing_values():
 )
 def test_figures_are_short(show, value, text):
     assert show(value) == text
+
+
+def test_a_factor_that_reads_as_one_is_not_told():
+    assert factor_in_words(0.997) == ""
+    assert factor_in_words(0.99).startswith("scaled by 0.99,")

@@ -84,8 +84,8 @@ class TimeReport:
                 f" received {data_size(time['bytes_received'])}"
             )
             lines.append(f"{line}; plan: {plan_in_words(time['plan'])}" if time["plan"] else line)
-        if time["step_factor"] < 1:
-            lines.append(f"the last steps were {factor_in_words(time['step_factor'])}")
+        if scaled := factor_in_words(time["step_factor"]):
+            lines.append(f"the last steps were {scaled}")
         if time["whole_models"] and time["whole_models"] not in time["advice"]:
             lines.append(f"whole models were sent: {time['whole_models']}")
         if time["limit"]:
