@@ -302,7 +302,7 @@ class Peer:
     def _after_iteration(self) -> None:
         if (training := self._training) is None:
             return
-        training.handover.writes.resume()
+        training.handover.after_optimizers()
         # A script that has called `step` after its previous optimizer step will probably do so
         # again. Leave the exchange to that call, which brings the loss. Otherwise exchange here.
         if self.is_in_job and not self._was_step_called:

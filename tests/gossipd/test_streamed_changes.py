@@ -8,6 +8,7 @@ import torch
 from torch import nn
 
 import gossipd
+from gossipd.script.model.script_writes import ScriptWrites
 from learner.job.plans import Turn
 from learner.job.streaming import Fragment, Stream
 from learner.protocol.messages import Contribution, Evaluate, Failed, Mix, RunLocal, Snapshot
@@ -308,3 +309,36 @@ def test_what_a_script_does_after_each_step_is_no_edit(folder, training, monkeyp
     weights, _ = final_model(folder, training, script, algorithm="dpsgd")
     monkeypatch.setattr("gossipd.script.transport.fragments.Fragments._edited", lambda *_: set())
     assert weights.equal(final_model(folder, training, script, algorithm="dpsgd")[0])
+
+
+class ForeignSGD(torch.optim.SGD):
+    """gossipd takes the lookahead back from what such an optimizer leaves unchanged."""
+
+
+@pytest.mark.parametrize(("written_at", "edits"), [((), 0), ((13, 21, 29), 1)])
+def test_neither_a_lookahead_nor_a_write_in_each_turn_stops_the_results(
+    folder, training, monkeypatch, written_at, edits
+):
+    """One tensor spans all fragments."""
+    found = []
+    edited = ScriptWrites.edited
+
+    def note_edited(writes, numbers):
+        found.append(edited(writes, numbers))
+        return found[-1]
+
+    def train():
+        model = nn.Linear(32, 1, bias=False)
+        optimizer = ForeignSGD(model.parameters(), 0.01)
+        peer = gossipd.attach(model, optimizer)
+        while not peer.finished:
+            model.weight.grad = torch.ones_like(model.weight)
+            optimizer.step()
+            if peer.steps_done in written_at:
+                model.load_state_dict(model.state_dict())
+            peer.step()
+
+    monkeypatch.setattr(ScriptWrites, "edited", note_edited)
+    final_model(folder, training, train)
+    assert len(found) > 12
+    assert sum(map(len, found)) == edits

@@ -4,8 +4,8 @@ torch counts the in-place writes of each tensor, except those through `.data`. R
 needs no device. It is compared across each stretch in which only the script's own code runs.
 
 Rules kept here:
-- a write that has also happened earlier in the tensor's turn is a part of the steps, as a clamp is.
-  So are all steps of a script without an optimizer.
+- if a tensor was also written since its fragment last left, the write is a part of the steps, as a
+  clamp is. So are all steps of a script without an optimizer.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.step_hooks import listen_to_steps
+from gossipd.script.model.pieces import Range
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -25,7 +26,9 @@ class ScriptWrites:
     def __init__(self) -> None:
         self._weights: Sequence[Tensor] = ()
         self._counts: list[int] = []  # when the script got control; empty while it has none
-        self._written: set[int] = set()  # since each weight's fragment last left
+        self._flight = 0  # counts the fragments that have left
+        self._written_in: dict[int, int] = {}  # by weight: the flight of its last write
+        self._last_flights: dict[Range, int] = {}  # by fragment
         self._recurring: set[int] = set()  # those in flight that were written before they left
 
     def follow(self, weights: Sequence[Tensor]) -> None:
@@ -43,19 +46,25 @@ class ScriptWrites:
         """Call this before an optimizer or gossipd may write."""
         if self._counts:
             pairs = enumerate(zip(self._counts, self._read_counts(), strict=True))
-            self._written.update(number for number, (before, now) in pairs if before != now)
+            self._written_in |= {number: self._flight for number, (a, b) in pairs if a != b}
         self._counts = []
 
     def before_step(self, optimizer: Any) -> None:
         self.pause()
 
-    def on_sent(self, numbers: set[int]) -> None:
-        self._recurring = self._written & numbers
-        self._written -= numbers
+    def on_sent(self, part: Range, numbers: set[int]) -> None:
+        """Note that a fragment with values of these weights has left."""
+        self._recurring = self._written_since(self._last_flights.get(part, 0), numbers)
+        self._flight += 1
+        self._last_flights[part] = self._flight
 
     def edited(self, numbers: set[int]) -> set[int]:
         """Return which of the weights in flight were edited since they left."""
-        return (self._written & numbers) - self._recurring
+        return self._written_since(self._flight, numbers) - self._recurring
+
+    def _written_since(self, flight: int, numbers: set[int]) -> set[int]:
+        return {number for number in numbers if self._written_in.get(number, -1) >= flight}
 
     def _read_counts(self) -> list[int]:
-        return [weight._version for weight in self._weights]  # noqa: SLF001
+        """A tensor that was made in inference mode has no count."""
+        return [0 if one.is_inference() else one._version for one in self._weights]  # noqa: SLF001

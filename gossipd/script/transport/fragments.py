@@ -76,7 +76,7 @@ class Fragments:
         downloads.start(self._outgoing(pieces, area), self._write_values)
         self._in_flight = leg
         self._sent_samples = self._samples(pieces, leg.weights)
-        self._writes.on_sent(self._numbers_in(leg.weights))
+        self._writes.on_sent(leg.weights, self._numbers_in(leg.weights))
         self._sent_zeros = [None] * len(pieces)
         for bucket, _, numbers, zeros in _zeros_in(pieces):
             for number, mask in zip(numbers, bucket.views(zeros), strict=True):

@@ -147,14 +147,21 @@ class Handover:
         """
         self._trained.after_step()
 
+    def after_optimizers(self) -> None:
+        """Note that the optimizers have stepped, so that further writes are the script's own."""
+        self._finish_correction()
+        self.writes.resume()
+
     def after_step(self) -> None:
-        # The correction has its own hook for the step's end, but that hook may run only after the
-        # weights were exchanged. So finish its work now; a second call does nothing.
-        if isinstance(self._correction, GradientCorrection):
-            self._correction.after_step()
+        self._finish_correction()
         self._trained.after_step()
         self._recovery.after_step()
         self.mistakes.after_step()
+
+    def _finish_correction(self) -> None:
+        """The correction's own hook for the step's end may run later. It then does nothing."""
+        if isinstance(self._correction, GradientCorrection):
+            self._correction.after_step()
 
     def measure(self, attachment: Attachment) -> Message | None:
         """Return the norms by which the learner's guard judges a turn, such as how far the weights
