@@ -197,8 +197,13 @@ class Head(_Struct, frozen=True):
         return self.stream is None or self.stream.following() is None
 
     def share_of(self, training: int) -> int:
-        """Return the next entry's share of a turn's `training`, rounded up."""
-        return training if self.stream is None else -(-training // self.stream.legs)
+        """Return the next entry's share of a turn's `training`. A turn's shares add up to it,
+        except that any training counts in each entry, so that a later head has more."""
+        if self.stream is None:
+            return training
+        legs, position = self.stream.legs, self.stream.position
+        share = (position + 1) * training // legs - position * training // legs
+        return max(share, min(1, training))
 
     def bits_of(self, member: str) -> float:
         """Return the bits for each weight in a member's next change."""

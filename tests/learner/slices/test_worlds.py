@@ -32,6 +32,11 @@ def test_a_member_that_returns_to_a_head_does_not_encode_for_it_again():
     check(3, [1334], fragments=1)
 
 
+@pytest.mark.gate
+def test_two_streaming_owners_gain_less_training_than_three():
+    check(5, [22395841042], interrupted_world_of)
+
+
 @pytest.mark.quick
 def test_a_new_history_ends_beside_an_owner_that_is_far_ahead_without_one():
     check(4, [536206283145], fragments=1)
