@@ -16,9 +16,9 @@ async def fingerprint(site, method):
     return (await site.call(method))["fingerprint"]
 
 
-async def assert_refused(site, method, **params):
+async def assert_refused(site, method, words="changed", **params):
     run = site.peer.job.run
-    with pytest.raises(RpcError, match="changed"):
+    with pytest.raises(RpcError, match=words):
         await site.call(method, **params)
     assert site.peer.job.run == run
 
@@ -79,7 +79,8 @@ async def test_a_site_approves_only_the_data_and_terms_that_were_shown(open_stud
         else:
             await (south if change == "declined" else north).call("job.withdraw")
         await trio.sleep(SETTLE_S)
-        await assert_refused(south, "job.approve", **terms["params"])
+        words = "the founder, has withdrawn" if change == "founder" else "changed"
+        await assert_refused(south, "job.approve", words, **terms["params"])
         assert south.peer.job.board.unapproved
         await south.approve()
         assert not south.peer.job.board.unapproved

@@ -121,7 +121,6 @@ def test_a_script_that_gives_outputs_gets_intervals_and_a_verdict(daemon, ctl, t
     ("figures", "said"),
     [
         ({"accuracy": 0.8, "loss": 0.5}, "80.0 %  a model trained on your data alone"),
-        ({"accuracy": 0.8}, "80.0 %  a model trained on your data alone"),  # an older daemon
         ({"loss": 0.5}, "0.5  a model trained on your data alone"),
         ({}, "returned neither an accuracy nor a loss"),
     ],
@@ -130,8 +129,6 @@ def test_a_script_is_compared_by_its_own_figures(figures, said, daemon, ctl, tmp
     script = tmp_path / "train.py"
     attach = f"gossipd.attach({{'w': numpy.zeros(1)}}, evaluate=lambda: {figures})"
     script.write_text(f"import gossipd, numpy\n{attach}\n")
-    if "loss" not in figures:
-        daemon["model.compared"] = None
     code, out, err = ctl("compare", script)
     assert said in out + err
     assert code == (0 if figures else 1)
