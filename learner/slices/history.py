@@ -201,7 +201,8 @@ class Head(_Struct, frozen=True):
         except that any training counts in each entry, so that a later head has more."""
         if self.stream is None:
             return training
-        legs, position = self.stream.legs, self.stream.position
+        legs = self.stream.legs
+        position = self.stream.position
         share = (position + 1) * training // legs - position * training // legs
         return max(share, min(1, training))
 

@@ -46,7 +46,9 @@ class ScriptWrites:
         """Call this before an optimizer or gossipd may write."""
         if self._counts:
             pairs = enumerate(zip(self._counts, self._read_counts(), strict=True))
-            self._written_in |= {number: self._flight for number, (a, b) in pairs if a != b}
+            for number, (before, now) in pairs:
+                if before != now:
+                    self._written_in[number] = self._flight
         self._counts = []
 
     def before_step(self, optimizer: Any) -> None:
@@ -67,4 +69,7 @@ class ScriptWrites:
 
     def _read_counts(self) -> list[int]:
         """A tensor that was made in inference mode has no count."""
-        return [0 if one.is_inference() else one._version for one in self._weights]  # noqa: SLF001
+        return [
+            0 if weight.is_inference() else weight._version  # noqa: SLF001
+            for weight in self._weights
+        ]
