@@ -299,6 +299,15 @@ def store(values: Floats, out: HalvesOut) -> None:
 
 
 @kernel
+def widen(halves: Halves) -> Floats:
+    """Convert bfloat16 to float32."""
+    values = numpy.empty(len(halves), float32)
+    for i in range(len(halves)):
+        values[i] = _to_float32(halves[i])
+    return values
+
+
+@kernel
 def move(start: FloatsOut, momentum: HalvesOut, mixed: Floats, mean_tracker: Halves) -> None:
     """Set `momentum` to mixed − start where that opposes `mean_tracker`, and to 0 elsewhere. Then
     set `start` to `mixed`."""

@@ -19,6 +19,7 @@ from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.segments import Segments
 from gossipd.script.turns.loan import Loans
 from gossipd.system.scratch import IN_MEMORY
+from learner.exchange.sliced.reducer import Reducer
 from learner.script.shared_model import SharedModel
 from tests.gossipd import streamed_script
 from tests.gossipd.conftest import LIMIT_S, LearnerThread
@@ -73,6 +74,20 @@ def test_only_the_segments_of_the_present_plan_take_memory(folder, training, mon
     assert whole == always | {"correction": 4, "fragment": 0.5}
     assert in_four == always | {"correction": 2, "fragment": 2.5}
     assert in_eight == always | {"correction": 2, "fragment": 1.5}
+
+
+def test_a_reducer_keeps_two_bytes_for_each_remainder(folder, training, monkeypatch):
+    reducers = set()
+    reduce = Reducer.reduce
+
+    def note(reducer, *args, **kwargs):
+        reducers.add(reducer)
+        return reduce(reducer, *args, **kwargs)
+
+    monkeypatch.setattr(Reducer, "reduce", note)
+    final_model(folder, training, lambda: train_on("cpu"))
+    sizes = [values.nbytes for reducer in reducers for values in reducer._of_changes.values()]
+    assert sum(sizes) == 2 * WIDTH**2
 
 
 def test_no_released_value_is_used(folder, training, monkeypatch):

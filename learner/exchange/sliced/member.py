@@ -121,6 +121,10 @@ class SlicedMember:
         self._reducer.forget()
         self.bounds_apart = None
 
+    def shrink(self) -> None:
+        """Take less memory until the next slice is reduced (`Reducer.shrink`)."""
+        self._reducer.shrink()
+
     def answer(self, command: SliceCommand, payload: Received) -> Answer:
         """Return the reply to a command, and its payload."""
         began = time.perf_counter()

@@ -13,8 +13,9 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import cast
 
 import numpy
 
@@ -23,25 +24,35 @@ from learner.exchange.level_code import Decoded
 from learner.exchange.planned_messages import TRACKER_SHARE, weighted_sum
 from learner.exchange.sliced.slice_code import HELD, HIGH, Slice, SliceMessage, Summary
 from learner.exchange.sliced.tracker_code import MAX_FACTOR, Tracker
-from learner.kernels.blocks import ZEROS, Block, Floats
+from learner.kernels.blocks import ZEROS, Block, Floats, Halves
 from learner.kernels.loading import kernels
+from learner.kernels.threads import in_threads
 
 SAMPLE_VALUES = 1 << 14  # the weights of a slice on which the consensus distance is measured
 
 Terms = Sequence[tuple[float, SliceMessage]]  # each change with its share; these add up to 1
+Remainders = Mapping[int, Floats | Halves]  # by the index of their block in the model
 
 
 class Reducer:
-    """Keeps the remainders of the blocks that this peer reduces, by their indices in the model."""
+    """Keeps the remainders of the blocks that this peer reduces."""
 
     def __init__(self) -> None:
-        self._of_changes: dict[int, Floats] = {}
-        self._of_trackers: dict[int, Floats] = {}
+        self._of_changes: Remainders = {}
+        self._of_trackers: Remainders = {}
 
     def forget(self) -> None:
         """Drop the remainders, because the last result was not applied."""
         self._of_changes = {}
         self._of_trackers = {}
+
+    def shrink(self) -> None:
+        """Round the remainders to bfloat16, which halves their memory until the next `reduce`.
+
+        That loses at most 1/256 of what the compression has left out.
+        """
+        self._of_changes = _as_halves(self._of_changes)
+        self._of_trackers = _as_halves(self._of_trackers)
 
     def reduce(
         self, slice: Slice, terms: Terms, reference: Reference, *, bits: float, present: float
@@ -67,8 +78,8 @@ class Reducer:
     def _mean_change(
         self, slice: Slice, terms: Terms, reference: Reference, bounds: Floats, bits: float
     ) -> Decoded:
-        self._of_changes = _kept(self._of_changes, slice)
-        wanted = list(self._of_changes.values())
+        self._of_changes = kept = _kept(self._of_changes, slice)
+        wanted = list(kept.values())
         with_zeros: dict[int, Floats] = {}  # the next weights of the blocks in which some are zero
 
         def add_mean(own: Block) -> None:
@@ -104,8 +115,8 @@ class Reducer:
         if not trackers:
             self._of_trackers = {}
             return None
-        self._of_trackers = _kept(self._of_trackers, slice)
-        wanted = list(self._of_trackers.values())
+        self._of_trackers = kept = _kept(self._of_trackers, slice)
+        wanted = list(kept.values())
 
         def add_mean(own: Block) -> None:
             for share, tracker in trackers:
@@ -120,14 +131,29 @@ class Reducer:
         return Tracker(factors.clip(-MAX_FACTOR, MAX_FACTOR), mean)
 
 
-def _kept(remainders: dict[int, Floats], slice: Slice) -> dict[int, Floats]:
+def _kept(remainders: Remainders, slice: Slice) -> dict[int, Floats]:
     """Return the remainders of a slice's blocks, in their order. Those of new blocks are zero."""
-    return {
-        block.index: remainders[block.index]
-        if block.index in remainders
-        else numpy.zeros(block.size, numpy.float32)
-        for block in slice.blocks
-    }
+
+    def of_block(own: Block) -> tuple[int, Floats]:
+        index = slice.blocks[own.index].index
+        if (values := remainders.get(index)) is None:
+            return index, numpy.zeros(own.size, numpy.float32)
+        if values.dtype == numpy.float32:
+            return index, cast("Floats", values)
+        return index, kernels.widen(cast("Halves", values))
+
+    return dict(slice.own_blocks.map(of_block))
+
+
+def _as_halves(remainders: Remainders) -> Remainders:
+    def of_block(values: Floats | Halves) -> Halves:
+        if values.dtype == numpy.uint16:
+            return cast("Halves", values)
+        halves = numpy.empty(len(values), numpy.uint16)
+        kernels.store(cast("Floats", values), halves)
+        return halves
+
+    return dict(zip(remainders, in_threads(of_block, list(remainders.values())), strict=True))
 
 
 def _mean_of_block(terms: Terms, own: Block, reference: Floats, start: Floats) -> Floats:

@@ -169,7 +169,10 @@ class StreamedMember:
             if isinstance(command, EncodeSlices):
                 self._take_from_whole_turn(part)
             command = replace(command, parts=part.cut(command.parts))
-            return part.member.answer(command, payload)
+            answer = part.member.answer(command, payload)
+            if isinstance(command, ReduceSlice):
+                part.member.shrink()  # the other fragments come first
+            return answer
         if isinstance(command, TakeJointState):
             if self._parts:  # a faulty donor must not cost the fragment that waits for its entry
                 self._whole.check_state(command, payload)

@@ -76,6 +76,10 @@ def store(values, out):
     out[:] = narrow(values)
 
 
+def widen(halves):
+    return wide(halves)
+
+
 def move(start, momentum, mixed, mean_tracker):
     is_downhill = np.sign(mixed - start) * np.sign(wide(mean_tracker)) < 0
     momentum[:] = narrow(np.where(is_downhill, mixed - start, np.float32(0)))

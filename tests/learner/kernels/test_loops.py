@@ -40,6 +40,7 @@ def test_each_kernel_has_the_bits_of_the_reference(size):
         ("keep_change", first, second, third),
         ("tracker_of", first, halves[1], F(0.9)),
         ("store", first, halves[1]),
+        ("widen", halves[0]),
         ("move", first, halves[1], third, halves[0]),
         ("correct", *halves, second, third, F(0.7), F(0.9), F(2)),
         ("correct", *halves, second, third, F(0), F(0.9), F(2)),

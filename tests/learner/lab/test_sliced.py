@@ -5,6 +5,7 @@ import numpy
 import pytest
 import torch
 
+from learner.exchange.sliced.reducer import Reducer
 from learner.exchange.sliced.slice_code import _Encoded
 from learner.lab import build
 from learner.protocol.rounds import Contribution, Mix
@@ -97,6 +98,25 @@ def test_a_skipped_slice_stays_as_it_was_at_all_members(members):
         torch.testing.assert_close(members.remainder(member)[:half], members.steps[member, :half])
     assert not members.exchanges[0].sliced._whole._reducer._of_changes
     assert members.exchanges[1].sliced._whole._reducer._of_changes
+
+
+def test_shrunk_remainders_take_half_the_memory_and_are_still_sent(planned):
+    def remainders_after_two_results(between):
+        members = Members(planned(algorithm={"name": "scaffold"}))
+        reducer = members.exchanges[0].sliced._whole._reducer
+        members.reduce(0)
+        between(reducer)
+        kept = [*reducer._of_changes.values(), *reducer._of_trackers.values()]
+        members.reduce(0)
+        after = [*reducer._of_changes.values(), *reducer._of_trackers.values()]
+        return sum(values.nbytes for values in kept), numpy.concatenate(after)
+
+    exact_bytes, exact = remainders_after_two_results(lambda reducer: None)
+    shrunk_bytes, shrunk = remainders_after_two_results(Reducer.shrink)
+    _, forgotten = remainders_after_two_results(Reducer.forget)
+    assert 2 * shrunk_bytes == exact_bytes > 0
+    # The median, because a rounded value may get the next level.
+    assert numpy.median(abs(shrunk - exact)) < numpy.median(abs(forgotten - exact)) / 20
 
 
 def changed(payload, **fields):
