@@ -54,6 +54,7 @@ class MemberState:
     lacks_link: bool = False
     witness: Witness = Witness()
     latency_s: float | None = None  # as in `learner.slices.history.Report`
+    max_partners: int | None = None  # likewise
 
     def copy_of(self, member: str) -> str:
         """Name the kept copy of a member's weights. The reference stands in for a missing one."""

@@ -12,7 +12,8 @@ The aim is the joint model's quality after a given time. As the lines get slower
 - waiting for the transfer, once fewer bits would be too few for the turn's steps.
 
 Owners that would compress, and can stream (`learner.job.streaming`), do that. A turn then only has
-to be as long as an exchange, with some slack.
+to be as long as an exchange, with some slack. They also stream on quick lines, if one of them has
+no memory for all its partners' whole models.
 """
 
 from __future__ import annotations
@@ -66,6 +67,7 @@ class Workload:
     can_compress: bool = True
     # If all owners can stream: the seconds that each exchange takes, however few bytes it has.
     latency_s: float | None = None
+    max_partners: int | None = None  # whose whole models fit into each owner's memory; None for any
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,15 +100,21 @@ class Plan:
 def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     """Return the owners' plan. All members get the same one from the same measurements."""
     round_s = max(owner.steps_s for owner in owners)  # all wait for the slowest
+    if round_s < NO_STEPS_S or workload.whole_bytes < MIN_MESSAGE_BYTES:
+        return Plan()
+    work_s = max(owner.work_s or owner.whole_work_s for owner in owners)
+    speeds = [owner.speed(workload) for owner in owners]
+    streamed = _streamed(workload, speeds, round_s=round_s, work_s=work_s)
+    lacks_memory = workload.max_partners is not None and workload.max_partners < len(owners) - 1
+    if streamed and lacks_memory:
+        return streamed
+
     whole_work_s = max(owner.whole_work_s for owner in owners)
     # The time for one exchange of uncompressed messages.
     whole_s = whole_work_s + workload.whole_bytes / min(owner.rate for owner in owners)
-    is_quick = whole_s <= max(NEGLIGIBLE_S, round_s * (1 / GOOD_SHARE - 1))
-    if is_quick or round_s < NO_STEPS_S or workload.whole_bytes < MIN_MESSAGE_BYTES:
+    if whole_s <= max(NEGLIGIBLE_S, round_s * (1 / GOOD_SHARE - 1)):
         return Plan()
 
-    work_s = max(owner.work_s or owner.whole_work_s for owner in owners)
-    speeds = [owner.speed(workload) for owner in owners]
     enough_s = ENOUGH_BITS / min(speeds)  # a transfer of ENOUGH_BITS on the slowest line
     exchange_s = min(whole_s, work_s + enough_s) if workload.can_compress else whole_s
     rounds = 1
@@ -125,7 +133,6 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     saves_time = work_s + transfer_s < whole_s
     if not (workload.can_compress and saves_time):
         return Plan((), rounds)
-    streamed = _streamed(workload, speeds, round_s=round_s, work_s=work_s)
     return streamed or Plan(_fitting_bits(speeds, transfer_s, free_s), rounds)
 
 
@@ -133,7 +140,9 @@ def _streamed(
     workload: Workload, speeds: Sequence[float], *, round_s: float, work_s: float
 ) -> Plan | None:
     """Return the plan that streams; None if the owners cannot, or the run is too short."""
-    if workload.latency_s is None or not workload.can_span:
+    if workload.latency_s is None or not (workload.can_span and workload.can_compress):
+        return None
+    if min(speeds) == math.inf:  # no line is measured yet
         return None
     enough_s = ENOUGH_BITS / min(speeds)
     exchange_s = work_s + enough_s

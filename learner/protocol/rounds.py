@@ -72,6 +72,7 @@ class LocalDone:
     damping: float = UNKNOWN  # for the daemon to announce (`learner.job.damping`)
     step_factor: float = 1.0  # the factor by which `scaffold` has shortened this round's change
     can_stream: bool = False  # whether the script can take a turn in legs
+    max_partners: int | None = None  # whose whole models fit into the memory; None for any
     has_fragment: bool = False  # whether streaming has left a change to send, even without steps
 
     @property

@@ -63,6 +63,8 @@ class AttachedScript:
         self.is_joint = False  # whether the shared model is a joint model; the script is told
         self.is_streamed = False
         """Whether the script has weights of its own, which `changed_ranges` overwrite in part."""
+        self.max_partners: int | None = None
+        """For a large model: the partners whose whole models fitted when its first script came."""
         self._job = job
         self._model = model
         self._part = part
@@ -151,14 +153,19 @@ class AttachedScript:
 
     def _check_room(self, hello: Hello) -> str:
         """Before a large model's run begins here, return a statement of its needs; else ''. Raises
-        LearnerError (script) if it cannot fit."""
+        LearnerError (script) if it cannot fit. Also sets `max_partners`."""
         job = self._job
         weights = layout_of(hello, buffers=False).trained
-        if self._model.has_weights or weights < needs.MIN_WEIGHTS:
+        has_begun = self._model.has_weights
+        is_checked = has_begun and self.max_partners is not None
+        if is_checked or weights < needs.MIN_WEIGHTS:
             return ""
         welcome = make_welcome(job, hello, part=self._part, needs_weights=True)
         costs = needs.costs_of(job, corrects_gradients=welcome.corrects_gradients)
         room = needs.Room.at(self._run)
+        self.max_partners = needs.max_partners(weights, costs, room)
+        if has_begun:  # it continues from a checkpoint
+            return ""
         if reason := needs.why_no_room(weights, costs, room):
             raise LearnerError("script", reason)
         may_stream = "fragment" in welcome.segment_names

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.quantities import data_size
+from gossipd.script.correction.correctable import MAX_FREE_HOST_FRACTION
 from gossipd.script.transport.segments import BYTES_PER_VALUE
 from gossipd.system import machine
 from learner.job.algorithms import SCAFFOLD
@@ -27,12 +28,10 @@ MIN_WEIGHTS = 30_000_000  # a smaller model needs less than a gigabyte, which is
 OTHER_FILES_BYTES = 16
 PROCESS_BYTES = 400e6  # of the daemon and its learner, with any model
 CHECKPOINTS = 3  # two are kept while the next one is written
+PARTNER_BYTES = 5  # for each weight of a further partner's whole model, with its tracker
 
 LESS_MEMORY = "Freeze layers, train adapters (LoRA), or use a machine with more memory"
-KEEP_STREAMING = (
-    "An automatic plan may choose whole models; a job with plan.bits and plan.fragments streams"
-    " on any line (gossipd manual bandwidth)"
-)
+KEEP_STREAMING = "An automatic plan then streams on any line, if all owners can"
 MORE_DISK = "Free some space (gossipctl model list), or start gossipd with another --data-dir"
 
 
@@ -137,6 +136,13 @@ def is_short(weights: int, costs: Costs, room: Room) -> bool:
     """Whether less is free than a run usually needs without streaming."""
     most_bytes = PROCESS_BYTES + costs.not_streamed * weights
     return most_bytes > room.free_memory or costs.disk * weights > room.free_disk
+
+
+def max_partners(weights: int, costs: Costs, room: Room) -> int:
+    """Return the number of partners with which a run has the memory to exchange whole models."""
+    usable_bytes = MAX_FREE_HOST_FRACTION * room.free_memory - PROCESS_BYTES
+    spare_bytes = usable_bytes - costs.not_streamed * weights
+    return max(0, 1 + math.floor(spare_bytes / (PARTNER_BYTES * weights)))
 
 
 def describe_needs(weights: int, costs: Costs, room: Room, *, may_stream: bool) -> str:

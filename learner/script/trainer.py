@@ -289,6 +289,11 @@ class ScriptTrainer:
         return self._script.hello.can_stream and not self._script.grows
 
     @property
+    def max_partners(self) -> int | None:
+        """How many partners' whole models fit into the memory; None for any."""
+        return self._script.max_partners
+
+    @property
     def resumed_span(self) -> int:
         """The span of the unmixed turn in a restored checkpoint; 1 without such a turn."""
         return 1 if self._unmixed is None else self._unmixed.span

@@ -334,6 +334,7 @@ class Session:
             damping=float(damping_of(damped)),
             step_factor=float(step_factor_of(damped)),
             can_stream=self._script is not None and self._script.can_stream,
+            max_partners=None if self._script is None else self._script.max_partners,
             has_fragment=self._script is not None and self._script.has_fragment,
         )
         if clock is not None:

@@ -47,15 +47,16 @@ def count_parts(weights: int) -> int:
 
 
 def encode(value: Any) -> bytes:
-    """Encode as msgpack. A struct's last field is left out if it is None. So a history that does
-    not stream has the bytes that protocol 25 knows."""
+    """Encode as msgpack. A struct's last fields are left out if they are None. So a history that
+    does not stream has the bytes that protocol 25 knows."""
     return msgspec.msgpack.encode(_without_unset(value))
 
 
 def _without_unset(value: Any) -> Any:
     if isinstance(value, _Struct):
-        fields = msgspec.structs.astuple(value)
-        value = fields[:-1] if fields[-1] is None else fields
+        value = list(msgspec.structs.astuple(value))
+        while value[-1] is None:
+            value.pop()
     return list(map(_without_unset, value)) if isinstance(value, list | tuple) else value
 
 
@@ -87,6 +88,8 @@ class Report(_Struct, frozen=True):
     speed: Annotated[float, Meta(ge=0, lt=1e9)] = 0.0
     # What an exchange would take without any bytes and work. None if the member cannot stream.
     latency_s: Seconds | None = None
+    # The partners whose whole models fit into its memory. None for any, or if it cannot stream.
+    max_partners: Count | None = None
 
     def __post_init__(self) -> None:
         if 0 < self.speed < MIN_SPEED:

@@ -55,6 +55,8 @@ class Terms:
 
 def joined(reports: Collection[Report]) -> Report:
     """Combine several members' reports. All wait for the slowest, so its times count."""
+    latency_s = _latency_s(reports, max)
+    limits = (report.max_partners for report in reports if report.max_partners is not None)
     return Report(
         steps_s=max(report.steps_s for report in reports),
         work_s=max(report.work_s or report.whole_work_s for report in reports),
@@ -65,7 +67,8 @@ def joined(reports: Collection[Report]) -> Report:
         lacks_link=any(report.lacks_link for report in reports),
         # The member that ends its steps last waits for the lines alone.
         speed=max(report.speed for report in reports),
-        latency_s=_latency_s(reports, max),
+        latency_s=latency_s,
+        max_partners=None if latency_s is None else min(limits, default=None),
     )
 
 
@@ -182,6 +185,7 @@ def _report_of(state: MemberState) -> Report:
         wants_whole=state.wants_whole or state.lacks_kernels,
         lacks_link=state.lacks_link,
         latency_s=state.latency_s,
+        max_partners=state.max_partners,
     )
 
 
@@ -236,10 +240,15 @@ def _plan(
         # small slice has to send its changes and to get the results instead.
         share = max(reducers.count(member) / len(reducers), 1 / count)
         owners.append(replace(times, rate=rates.get(member, usual_rate), saving=1 / (2 * share)))
+    workload = replace(
+        terms.workload,
+        latency_s=report.latency_s if terms.can_stream else None,
+        max_partners=report.max_partners,
+    )
     plan_for = partial(
         plan_turn,
         terms.job,
-        replace(terms.workload, latency_s=report.latency_s if terms.can_stream else None),
+        workload,
         follows_plan=report.follows_plan,
         overlap=last_turn.overlap,
         rounds_left=rounds_left,

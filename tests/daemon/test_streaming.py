@@ -7,6 +7,7 @@ import pytest
 import torch
 import trio
 
+from learner.script import needs
 from tests.daemon import streaming_script, test_plans
 from tests.daemon.streaming_script import BOUND
 from tests.daemon.test_healing import (
@@ -86,6 +87,20 @@ async def test_the_automatic_plan_streams_and_rounds_keep_their_meaning(peers, u
             assert owner.script.seen.positions == [(step // STEPS + 1, step) for step in range(600)]
             assert not warnings(owner)
         assert (await run_of(network.owners[0]))["is_complete"]
+
+
+@pytest.mark.parametrize(("max_partners", "is_streamed"), [(1, True), (2, False)])
+async def test_quick_lines_stream_if_an_owner_has_no_memory_for_whole_models(
+    peers, monkeypatch, max_partners, is_streamed
+):
+    limits = [9, max_partners, 9]
+    monkeypatch.setattr(needs, "MIN_WEIGHTS", 0)
+    monkeypatch.setattr(needs, "max_partners", lambda weights, costs, room: limits.pop())
+    network = Network(lines_of("abc", 0.01), rounds=6)
+    async with peers() as start:
+        await network.train(start)
+        for owner in network.owners:
+            assert streams(owner) == ([1, 2, 3, 4, 5, 6] if is_streamed else [])
 
 
 @pytest.mark.gate

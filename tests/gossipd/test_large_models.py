@@ -116,7 +116,13 @@ def test_the_needs_come_with_a_warning_if_less_is_free():
     assert "only 15.0 GB of memory are free" in text
     assert "only 20.0 GB of disk are free" in text
     only_streamed = replace(AMPLE, free_memory=needs.PROCESS_BYTES + CORRECTED.streamed * BILLION)
-    assert "plan.fragments" in describe_needs(BILLION, CORRECTED, only_streamed, may_stream=True)
+    assert "then streams" in describe_needs(BILLION, CORRECTED, only_streamed, may_stream=True)
+
+
+@pytest.mark.parametrize(("free_gb", "partners"), [(0, 0), (45, 0), (46, 1), (64, 3), (256, 32)])
+def test_each_partners_whole_model_needs_memory(free_gb, partners):
+    room = replace(AMPLE, free_memory=free_gb * BILLION)
+    assert needs.max_partners(BILLION, CORRECTED, room) == partners
 
 
 def test_a_refused_script_keeps_its_model_and_may_come_again(learner, training, monkeypatch, capfd):

@@ -324,6 +324,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
       A member that claims to be much slower is not believed (`learner.job.member_state`).
     - `wants_whole`: whether one of the sender's partners has blocked another.
     - `latency_s`: what an exchange would take without any bytes; None if the sender cannot stream.
+    - `max_partners`: how many partners' whole models fit into the sender's memory; None for any.
     """
 
     run: str
@@ -347,6 +348,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     min_rate: Annotated[float, msgspec.Meta(ge=0)] = 0.0
     wants_whole: bool = False
     latency_s: Annotated[Seconds | None, since(STREAMING_SINCE)] = None
+    max_partners: Annotated[Count | None, since(STREAMING_SINCE)] = None
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)

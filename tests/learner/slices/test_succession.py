@@ -5,6 +5,7 @@ from collections import Counter
 from functools import partial
 
 import pytest
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from learner.job.member_state import MemberState
@@ -23,6 +24,7 @@ from learner.slices.history import (
     Report,
     Result,
     ResultHeader,
+    encode,
 )
 from learner.slices.neighbours import outlook_of
 from learner.slices.succession import Terms, first_head, founded, joined, next_head
@@ -62,6 +64,12 @@ def entry_of(head, names=None, *, lines=(), reach=(), report=REPORT, skipped=())
 
 def after(entry, state="next"):
     return next_head(TERMS, entry, state=state)
+
+
+def test_a_report_without_streaming_has_only_the_fields_of_protocol_25():
+    short_of_memory = Report(latency_s=0.0, max_partners=0)
+    assert joined([short_of_memory, Report(latency_s=0.0)]).max_partners == 0
+    assert len(msgpack.decode(encode(joined([short_of_memory, Report()])))) == 8
 
 
 def test_the_digest_covers_the_parent_the_results_and_the_state():

@@ -29,6 +29,7 @@ class OwnTimes:
         self.turn_began = 0.0
         self.follows_plan = False  # whether the learner can take turns with a span and an overlap
         self.can_stream = False  # whether it can take them in legs
+        self.max_partners: int | None = None  # whose whole models fit into its memory
 
     @property
     def speed(self) -> float:
@@ -48,6 +49,7 @@ class OwnTimes:
         ended."""
         self.follows_plan = done.follows_plan
         self.can_stream = done.can_stream
+        self.max_partners = done.max_partners
         if done.steps:
             self._steps_s.append((done.step_s * done.steps or done.seconds) / span)
         elif done.ended:

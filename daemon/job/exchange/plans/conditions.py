@@ -98,6 +98,7 @@ class ConditionsExchange:
             min_rate=witness.min_rate,
             wants_whole=self._partners.is_any_blocked(),
             latency_s=self._sliced.latency_s(),
+            max_partners=self._times.max_partners,
         )
         self._informed.clear()
         self.send(overlay.links)

@@ -117,6 +117,7 @@ def state_in(note: Conditions, members: Collection[str]) -> MemberState:
         bool(note.unlinked),
         Witness(note.max_s, note.min_rate),
         note.latency_s,
+        note.max_partners,
     )
 
 

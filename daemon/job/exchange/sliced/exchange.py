@@ -271,6 +271,7 @@ class SlicedExchange(Exchange):
 
     def _report(self, done: LocalDone) -> Report:
         times = self._times.within(self._times.witness_at(trio.current_time()))
+        latency_s = self.latency_s()
         return Report(
             times.steps_s,
             times.work_s,
@@ -280,7 +281,8 @@ class SlicedExchange(Exchange):
             wants_whole=self._wants_whole(),
             lacks_link=bool(self._driver.unlinked),
             speed=self._times.speed,
-            latency_s=self.latency_s(),
+            latency_s=latency_s,
+            max_partners=None if latency_s is None else done.max_partners,
         )
 
     @asynccontextmanager
