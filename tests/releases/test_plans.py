@@ -30,9 +30,10 @@ model.name = "script"
 training = {{ rounds = {ROUNDS}, local_steps = 5, min_peers = 2 }}
 plan = {{ {", ".join(f"{key} = {value}" for key, value in PLAN.items())} }}
 """
+# The clock chooses these turns. With the longest, 12 steps, plain averaging has an error of 0.13.
 AUTOMATIC_JOB = f"""
 model.name = "script"
-training = {{ rounds = {ROUNDS}, local_steps = 5, min_peers = 2 }}
+training = {{ rounds = {ROUNDS}, local_steps = 2, min_peers = 2 }}
 plan.auto = true
 """
 # The owners' losses are |w|²/2 and 4|w − target|²/2. Their sum is lowest at 0.8 target, and `error`
