@@ -273,13 +273,10 @@ class FinalModels:
         recorded = {owner.peer for owner in owners}
         if len(recorded | reports.keys()) < 2 or not rounds:
             return ""
-        # If the run went on without the others, the record counts this peer's rounds alone too.
-        me = local.overlay.my_id
-        is_own_model = all(one.missing or one.is_pending for one in owners if one.peer != me)
+        # If the run went on without the others, the record counts an owner's rounds alone too.
+        present = {owner.peer for owner in owners if not (owner.missing or owner.is_pending)}
         entries = [
-            _as_recorded(
-                owner, reports.get(owner.peer), has_model=is_own_model and owner.peer == me
-            )
+            _as_recorded(owner, reports.get(owner.peer), has_model=present <= {owner.peer})
             for owner in owners
         ]
         entries += [
@@ -330,8 +327,7 @@ def _as_recorded(owner: Owner, report: Rounds | None, *, has_model: bool) -> str
     counted_alone = min(report.alone, owner.rounds - (report.trained - report.alone))
     if has_model and counted_alone > 0:
         return f"{entry} ({counted_alone} of them alone)"
-    uncounted = report.trained - owner.rounds
-    return f"{entry} (and trained {uncounted} alone)" if uncounted > 0 else entry
+    return _with_unmixed(entry, report.trained - owner.rounds)
 
 
 def _as_reported(name: str, report: Rounds) -> str:
@@ -342,4 +338,10 @@ def _as_reported(name: str, report: Rounds) -> str:
         return f"{name} trained {bound}{report.trained}"
     alone = report.alone or 0
     entry = f"{name} in {report.trained - alone or 'none'}"
-    return f"{entry} (and trained {alone} alone)" if alone else entry
+    return _with_unmixed(entry, alone)
+
+
+def _with_unmixed(entry: str, rounds: int) -> str:
+    """The member need not have been alone in these rounds: its first turn after a join usually
+    comes too late for the others' exchange."""
+    return f"{entry} (and trained {rounds} that no partner mixed)" if rounds > 0 else entry

@@ -36,7 +36,7 @@ from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.notices import Notices
 from daemon.job.scripts.scores import SharedScores
 from daemon.job.state import mixed_rounds
-from daemon.job.state.attendance import Rounds, mixed_partners, rounds_taken_part
+from daemon.job.state.attendance import Rounds, main_trainer, mixed_partners, rounds_taken_part
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.mixed_rounds import MixedRounds
 from daemon.job.state.round_result import RoundResult
@@ -404,13 +404,16 @@ class RunOwners:
         ]
         most_rounds = min(last_round, max(known_rounds))
         needed_rounds = MIN_FRACTION * most_rounds
-        # Unless the run has gone on with another owner, the model is this peer's own. It then holds
-        # all of this peer's steps, even those that no partner has got.
-        others = [owner for owner in unmarked if owner.peer != self._me]
-        if self._me in reports and not any(owner.rounds >= needed_rounds for owner in others):
+        # Unless the run has gone on with another owner, the model holds all steps of its trainer,
+        # even those that no partner has mixed. In a tie, or if it is gone, that is this peer.
+        trainer = main_trainer(reports, last_round=last_round)
+        if not trainer or trainer in self._gone():
+            trainer = self._me
+        others = [owner for owner in unmarked if owner.peer != trainer]
+        if trainer in reports and not any(owner.rounds >= needed_rounds for owner in others):
             for owner in unmarked:
-                if owner.peer == self._me:
-                    owner.rounds = min(last_round, reports[self._me].trained)
+                if owner.peer == trainer:
+                    owner.rounds = min(last_round, reports[trainer].trained)
         self._mark_missing(unmarked, reports, last_round, most_rounds, needed_rounds)
 
     def _mark_missing(

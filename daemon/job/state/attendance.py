@@ -7,7 +7,9 @@ any graph, and also for an owner that is gone: its partners' logs name it.
 Rules kept here:
 - a partner without a log is taken to have mixed each member that has mixed it;
 - where partners alternate or exchange in the background, an exchange carries the steps of several
-  rounds. There a log names the neighbours, for as long as exchanges with any of them succeed.
+  rounds. There a log names the neighbours, for as long as exchanges with any of them succeed;
+- if no other owner has taken part throughout, the run is that of its `main_trainer`, whose rounds
+  without a partner count too: a partner that came late has begun with their model.
 """
 
 from __future__ import annotations
@@ -75,6 +77,14 @@ def rounds_taken_part(
     claimed = min(report.trained, claimed) if owner in logs else report.trained
     lost = report.trained - claimed
     return max(claimed, min(confirmed, active) - lost)
+
+
+def main_trainer(reports: Mapping[str, Rounds], *, last_round: int) -> str:
+    """Return the member that has trained more of the run's rounds than any other; '' in a tie."""
+    trained = {member: min(report.trained, last_round) for member, report in reports.items()}
+    most_rounds = max(trained.values(), default=0)
+    members = [member for member in trained if trained[member] == most_rounds]
+    return members[0] if len(members) == 1 else ""
 
 
 def _count(logged: Iterable[Ranges]) -> int:

@@ -113,7 +113,7 @@ async def test_an_owner_that_is_not_mixed_is_named_and_took_part_in_few_rounds(p
         assert sum(bool(row["mixed"]) for row in rows_of(c)) < 4
     assert "a in 8, b in 8, c in " in took_part
     assert "c in 8" not in took_part
-    assert took_part.endswith("alone)")
+    assert took_part.endswith("that no partner mixed)")
 
 
 @pytest.mark.usefixtures("seldom_heartbeats")

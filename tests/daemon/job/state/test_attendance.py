@@ -2,7 +2,7 @@
 
 import pytest
 
-from daemon.job.state.attendance import Rounds, mixed_partners, rounds_taken_part
+from daemon.job.state.attendance import Rounds, main_trainer, mixed_partners, rounds_taken_part
 from daemon.job.state.contribution import Contribution, Tally
 from daemon.job.state.round_result import RoundResult
 from learner.job.reading import job_from_table
@@ -44,6 +44,15 @@ def test_an_owners_rounds(case):
 def test_rounds_in_which_an_owner_has_said_that_it_is_idle_do_not_count(report):
     logs = {"x": {"a": ALL}, "a": {"x": ALL}}
     assert rounds_taken_part("x", report, logs, is_steady=False, active=35) == 35
+
+
+@pytest.mark.parametrize(
+    ("trained", "expected"),
+    [({"a": 100, "b": 95}, "a"), ({"a": 100, "b": 100}, ""), ({"a": 120, "b": 110}, ""), ({}, "")],
+)
+def test_the_main_trainer_has_more_of_the_runs_rounds_than_any_other(trained, expected):
+    reports = {member: ended(rounds) for member, rounds in trained.items()}
+    assert main_trainer(reports, last_round=100) == expected
 
 
 @pytest.mark.parametrize(
