@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
-from gossipd.system.scratch import Scratch
+from gossipd.system.scratch import PIECE_BYTES, Scratch
 from gossipd.system.shared_memory import (
     discard_contents,
     map_memory,
@@ -148,6 +148,18 @@ def allocate_to_give(size_bytes: int, scratch: Scratch) -> memoryview:
     segment = map_segment(scratch.new_segment(size_bytes), size_bytes)
     segment.is_lent = False
     return lease(segment, _close)
+
+
+def ready_to_give(data: Payload, scratch: Scratch) -> memoryview:
+    """Return the bytes of a passing copy, such that sending them does not copy a large one into
+    memory. That may take a copy on the disk, so call this in a thread. Raises OSError."""
+    view = memoryview(data)
+    if not scratch.prefers_file(len(view)) or segment_to_give(view) is not None:
+        return view
+    copy = allocate_to_give(len(view), scratch)
+    for start in range(0, len(view), PIECE_BYTES):  # each piece holds the interpreter's lock
+        copy[start : start + PIECE_BYTES] = view[start : start + PIECE_BYTES]
+    return copy
 
 
 def map_segment(descriptor: int, size_bytes: int) -> Segment:

@@ -14,7 +14,8 @@ from learner.job.streaming import WHOLE, Fragment
 
 @dataclass(frozen=True, slots=True)
 class FoundHistory:
-    """Make the model before this turn the joint one. Answered by JointStateMoved."""
+    """Make the model before this turn the joint one, or the earlier model in the payload, which is
+    as `Snapshot` has given it. Answered by JointStateMoved."""
 
 
 @dataclass(frozen=True, slots=True)

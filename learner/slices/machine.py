@@ -118,6 +118,16 @@ class Machine:
         return frozenset() if self._survey is None else self._survey.expected
 
     @property
+    def awaited_downloads(self) -> list[str]:
+        """The neighbours whose download of a joint state holds up this peer's exchange. A member
+        that is alone waits for any neighbour that comes."""
+        if not isinstance(self.phase, Gathering):
+            return []
+        statuses = self.neighbours.statuses
+        awaited = self.expected or self.neighbours.usable
+        return sorted(peer for peer in awaited if statuses.get(peer, OUTSIDE).is_downloading)
+
+    @property
     def status(self) -> Status:
         """What the neighbours have to know."""
         head = self.head

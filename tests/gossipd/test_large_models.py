@@ -82,6 +82,26 @@ def test_a_joint_state_is_given_and_taken_through_files(learner, training, monke
     script.ended()
 
 
+@on_linux
+def test_a_fetched_model_returns_to_the_learner_through_a_file(
+    learner, training, monkeypatch, tmp_path
+):
+    sizes = use_files(monkeypatch)
+    script = training(train)
+    learner.configure(rounds=5, **JOB)
+    first_digest = learner.ask_bytes(RunLocal(1, turn=Turn()))[0].reference_digest
+    given = ask(learner, Snapshot())
+    exchange(learner, 1, Fragment())
+    ask(learner, RunLocal(2, turn=Turn()))
+    sizes.clear()
+    model = shared_memory.ready_to_give(given, scratch.Scratch(tmp_path))
+    assert shared_memory.ready_to_give(model, scratch.Scratch(tmp_path)) == given
+    assert sizes == [len(given)]
+    assert learner.ask_bytes(FoundHistory(), model)[0].digest == first_digest
+    learner.finish()
+    script.ended()
+
+
 @pytest.mark.parametrize(
     ("room", "costs", "words"),
     [

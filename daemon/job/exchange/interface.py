@@ -20,7 +20,7 @@ model, and the round has no result and uses up none of the job's rounds.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import ClassVar, Protocol, runtime_checkable
@@ -35,6 +35,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Note
 from gossipd.api.metrics import ExchangePlan
 from gossipd.messages import NO_MESSAGE, Message
+from gossipd.system.scratch import IN_MEMORY, Scratch
 from learner.job.damping import UNKNOWN
 from learner.job.plans import MAX_OWNERS, UNPLANNED, Turn
 from learner.job.settings import Job
@@ -56,6 +57,7 @@ class Setup:
     job: Job
     configured: Configured  # the learner's reply to Configure
     take_model: TakeModel
+    scratch: Scratch = IN_MEMORY  # for passing copies of the model
     # These are functions, because the leader may announce them after the run has begun: whether the
     # run has a plan, whether a small network mixes on the complete graph, and up to which size.
     has_plan: Callable[[], bool] = lambda: False
@@ -254,6 +256,9 @@ class Exchange:
     @abstractmethod
     def on_model_replaced(self) -> None:
         """Discard this peer's earlier messages, because its model was replaced."""
+
+    def on_model_fetched(self, donors: Collection[str], model: Buffer) -> None:
+        """Called when the `donors`' models have replaced this peer's. `model` is one of them."""
 
     @abstractmethod
     def on_rounds_skipped(self, rounds: int) -> None:

@@ -44,6 +44,7 @@ from gossipd.messages import Message
 from gossipd.quantities import progress_in_words
 from learner.job import reasons
 from learner.job.settings import Job
+from learner.protocol.channel import Buffer
 from learner.protocol.messages import Bootstrap, Bootstrapped, Configured
 from learner.protocol.shared_memory import Payload
 from learner.protocol.tensors import MAX_BYTES, decode, differences
@@ -81,9 +82,11 @@ class Bootstrapper:
         goes_first: Callable[[str], bool],
         stage: Scope,
         counter: RoundCounter,
+        on_fetched: Callable[[Sequence[str], Buffer], None] = lambda donors, model: None,
     ) -> None:
         """`tensors` has the names and shapes of the model's tensors. `goes_first(peer)` says
         whether a neighbour's model wins over this peer's, if both begin at the same time.
+        `on_fetched` is `Exchange.on_model_fetched`.
         """
         self.taken_from: Sequence[str] = ()
         """The donors of the last model that replaced this peer's."""
@@ -91,6 +94,7 @@ class Bootstrapper:
         self._goes_first = goes_first
         self._stage = stage
         self._counter = counter
+        self._on_fetched = on_fetched
         self._local = local
         self._learner = learner
         self._run = run
@@ -356,6 +360,8 @@ class Bootstrapper:
         except LearnerFailed as error:
             log.warning("the neighbours' models cannot be used: %s", error)
             return None
+        if len(self._fragments) == 1:
+            self._on_fetched(tuple(models), models[min(models)].model)
         return tuple(models), command, reply
 
     def _training_of(self, donors: Iterable[str], *, round: int) -> int:

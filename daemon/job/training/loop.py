@@ -198,6 +198,7 @@ class Loop:
             goes_first=first_weights.goes_first,
             counter=counter,
             stage=start.stage,
+            on_fetched=exchange.on_model_fetched,
         )
         self._catch_up: CatchUp | JointModel = (
             JointModel(setup, exchange, counter, self._bootstrapper.start_from, first_weights)

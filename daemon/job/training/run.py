@@ -57,6 +57,7 @@ from daemon.job.training.earlier_best import take_over_best
 from daemon.job.training.failed_epsilon import mark_if_new
 from daemon.job.training.loop import Loop
 from gossipd.system.files import is_disk_full, write_whole
+from gossipd.system.scratch import Scratch
 from learner.job.algorithms import SCAFFOLD
 from learner.job.sizes import about
 from learner.protocol.channel import Buffer
@@ -143,6 +144,7 @@ class Run:
             job=job,
             configured=shareable_reply,
             take_model=self._take_model,
+            scratch=Scratch(start.folder.parent),
             has_plan=is_planned,
             mixes_with_all=lambda: choice().mixes_with_all,
             max_owners=lambda: choice().max_owners,

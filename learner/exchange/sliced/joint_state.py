@@ -32,6 +32,15 @@ def _layout(weight_count: int) -> dict[str, tuple[torch.dtype, int]]:
     }
 
 
+def of_model(data: Buffer, *, weight_count: int) -> SharedState | None:
+    """Return the state that has only a model's exchanged weights, with which its bytes begin, as a
+    view. Return None if they are missing or not finite."""
+    if len(data) < torch.float32.itemsize * weight_count:
+        return None
+    start = torch.frombuffer(data, dtype=torch.float32, count=weight_count)[None]
+    return SharedState(start) if all(finite_rows(start)) else None
+
+
 def encode(
     state: SharedState, *, weight_count: int, trailer: bytes, scratch: Scratch
 ) -> memoryview:

@@ -24,7 +24,7 @@ import torch
 from torch import Tensor
 
 from learner.aggregation.pieces import Vector
-from learner.algorithms.joint import JointScaffoldRound
+from learner.algorithms.joint import JointScaffoldRound, digest_of
 from learner.errors import LearnerError
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed, WeightedMessage
 from learner.exchange.joint_model import JointModel
@@ -92,8 +92,8 @@ class SlicedMember:
         self._reducer = Reducer()
         self._reduced: int | None = None  # the slice that this peer has reduced in this exchange
         self._turn: _Turn | None = None
-        # While the remainder has what this peer has learnt during a network split: the bounds of
-        # the model that it had then.
+        # While this peer's next change has what it has learnt apart from the others, as during a
+        # network split: the bounds of the model that it had then.
         self.bounds_apart: Floats | None = None
 
     @cached_property
@@ -131,7 +131,7 @@ class SlicedMember:
         joint = self._joint
         match command:
             case FoundHistory():
-                joint.found()
+                self._found(payload)
                 return JointStateMoved(joint.digest), NO_PAYLOAD
             case GiveJointState():
                 return JointStateMoved(joint.digest), self._give_state(command)
@@ -155,6 +155,20 @@ class SlicedMember:
         if len(data) or command.digest != self._joint.digest:
             joint_state.decode(data, weight_count=self._round.weight_count, digest=command.digest)
 
+    def _found(self, payload: Received) -> None:
+        """Begin a history, between a turn and its exchange. With an earlier model in `payload`,
+        this peer's first change has all that it has trained since."""
+        joint = self._joint
+        parts = payload if isinstance(payload, tuple) else (payload,)
+        count = self._round.weight_count
+        state = joint_state.of_model(parts[0], weight_count=count) if parts else None
+        if state is None or (digest := digest_of(state)) == joint.digest:
+            joint.found()
+            return
+        joint.take_state(state, digest=digest)
+        # That change is no single turn's, so the momentum must not repeat it.
+        self.bounds_apart = self._bounds_of(self._round.own_weights())
+
     def _give_state(self, command: GiveJointState) -> memoryview:
         if not command.digest or command.digest != self._joint.digest:
             raise LearnerError("job", "this peer has another joint model by now")
@@ -177,7 +191,9 @@ class SlicedMember:
             count = self._round.weight_count
             state = joint_state.decode(data, weight_count=count, digest=command.digest)
             joint.take_state(state, digest=command.digest)
-        self.forget()
+        self._reducer.forget()
+        if not command.keeps_turn:
+            self.bounds_apart = None
         if turn is not None:
             self._turn = _Turn(turn.message) if command.keeps_turn else None
         if command.keeps_turn or not command.own_share:

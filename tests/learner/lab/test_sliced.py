@@ -12,6 +12,7 @@ from learner.protocol.rounds import Contribution, Mix
 from learner.protocol.slices import (
     EncodeSlices,
     EntryLayout,
+    FoundHistory,
     GiveJointState,
     ReduceSlice,
     TakeJointState,
@@ -29,11 +30,12 @@ BITS = 8.0
 class Members:
     """Three members after their first turn, with their changes of two slices."""
 
-    def __init__(self, job):
+    def __init__(self, job, prepare=lambda members: None):
         self.algorithms = build(job).peer_batches[:3]
         self.start = self.algorithms[0].x.clone()
         self.exchanges = [after_steps(algorithm) for algorithm in self.algorithms]
         self.trained = torch.cat([algorithm.x for algorithm in self.algorithms])
+        prepare(self)
         command = EncodeSlices(PARTS, BITS, is_last=False)
         answers = [exchange.sliced.answer(command, ()) for exchange in self.exchanges]
         self.changes = [list(encoded_event(*answer).payloads) for answer in answers]
@@ -190,6 +192,41 @@ def test_a_download_drops_the_turn_except_for_the_own_share(members, own_share):
     assert members.move(2).equal(members.move(0))
     expected = own_share * (members.steps[2] - members.move(0))
     torch.testing.assert_close(members.remainder(2), expected)
+
+
+def found_with(members, model):
+    """Return the digests of the members' joint states."""
+    payload = bytearray(model.numpy().tobytes())
+    answers = [exchange.sliced.answer(FoundHistory(), payload) for exchange in members.exchanges]
+    return {reply.digest for reply, _ in answers}
+
+
+@pytest.mark.parametrize("takes_head", [False, True])
+def test_a_history_that_begins_with_an_earlier_model_has_the_same_mean_and_no_momentum(
+    planned, takes_head
+):
+    def found(members):
+        (digest,) = found_with(members, 0.99 * members.start)
+        if takes_head:
+            for exchange in members.exchanges:
+                exchange.sliced.answer(TakeJointState(digest, True, 0.0), bytearray())
+
+    members = Members(planned(algorithm={"name": "scaffold"}), found)
+    members.apply(0, {number: members.reduce(number)[1] for number in PARTS})
+    assert is_near(members.move(0), members.steps.mean(0))
+    assert not members.algorithms[0].memory["momentum"].any()
+
+
+@pytest.mark.parametrize("model", ["the same", "not finite", "too short"])
+def test_a_history_begins_as_usual_if_the_earlier_model_is_of_no_use(members, planned, model):
+    models = {
+        "the same": members.start,
+        "not finite": members.start / 0,
+        "too short": members.start[:, :-1],
+    }
+    job = planned(algorithm={"name": "scaffold"})
+    founders = Members(job, lambda founders: found_with(founders, models[model]))
+    assert founders.changes == members.changes
 
 
 def test_a_reducer_names_the_changes_that_are_zeros(members, planned):

@@ -87,7 +87,21 @@ def test_a_download_that_has_lasted_in_one_history_does_not_stop_the_next_at_onc
     assert play.machine.expected == {"b"}
 
 
+@pytest.mark.parametrize(("b", "awaited"), [("in step", []), ("gone", ["c"])])
+def test_a_download_is_named_only_while_it_holds_up_the_exchange(play, b, awaited):
+    play.tell(b=play.statuses["b"] if b == "in step" else None, c=Status(is_downloading=True))
+    assert not play.machine.awaited_downloads
+    play.contribute()
+    assert play.machine.awaited_downloads == awaited
+
+
 # Founders.
+
+
+def test_the_download_of_a_founder_is_named():
+    play = Play(is_first=True)
+    play.tell(c=Status(is_downloading=True))
+    assert play.machine.awaited_downloads == ["c"]
 
 
 def test_the_first_exchange_waits_for_a_founder_unless_its_download_fails():

@@ -11,19 +11,20 @@ in the average.
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 
 import trio
 
 from daemon.job.exchange.gossip.rounds import RoundExchange
-from daemon.job.exchange.inbox import Gathered
+from daemon.job.exchange.inbox import MODEL, Gathered
 from daemon.job.exchange.interface import Averaged, Exchange, Setup, Trained
 from daemon.job.exchange.measurements.line_rates import PROBE, LineRates
 from daemon.job.exchange.measurements.own_times import OwnTimes
 from daemon.job.exchange.measurements.troubles import Troubles
 from daemon.job.exchange.plans.conditions import ConditionsExchange
+from daemon.job.exchange.plans.fetched_models import FetchedModels
 from daemon.job.exchange.plans.links_to_all import await_first_links, choose_graph, link_with_all
 from daemon.job.exchange.plans.notes import state_in, unlinked_pairs
 from daemon.job.exchange.plans.partners import Partners
@@ -59,6 +60,8 @@ from learner.protocol.messages import (
     ScriptTold,
     TellScript,
 )
+from learner.protocol.shared_memory import ready_to_give
+from learner.protocol.slices import FoundHistory, JointStateMoved
 from learner.slices.succession import Terms
 from overlay.transfer.data_link import Blob
 from overlay.wire.messages import Want
@@ -96,6 +99,7 @@ class PlannedExchange(Exchange):
         self._rates = LineRates(local.overlay, run=setup.run, message_bytes=workload.whole_bytes)
         self._times = OwnTimes()
         self._troubles = Troubles(local)
+        self._fetched = FetchedModels()
         self._measured = _Measured()
         self._planner = Planner(local.overlay.my_id, terms, resumed_span=configured.resumed_span)
         self._gossip = RoundExchange(setup, self._planner)
@@ -187,6 +191,7 @@ class PlannedExchange(Exchange):
     def on_lost(self, peer: str) -> None:
         self._gossip.on_lost(peer)
         self._rates.forget(peer)
+        self._fetched.forget(peer)
         self._conditions.forget(peer)
 
     def on_restarted(self, peer: str) -> None:
@@ -197,7 +202,10 @@ class PlannedExchange(Exchange):
         if want.stream.startswith(PROBE):  # data with which the neighbour measures its line
             return self._rates.provide(want.stream)
         way = self._sliced if is_sliced(want.stream) else self._gossip
-        return await way.provide(peer, want)
+        blob = await way.provide(peer, want)
+        if want.stream.partition(" ")[0] == MODEL:
+            self._fetched.on_given(peer, blob.data)
+        return blob
 
     # Changes at this peer.
 
@@ -218,6 +226,9 @@ class PlannedExchange(Exchange):
         for way in (self._gossip, self._sliced):
             way.on_model_replaced()
 
+    def on_model_fetched(self, donors: Collection[str], model: Buffer) -> None:
+        self._fetched.on_taken(donors, model)
+
     def on_rounds_skipped(self, rounds: int) -> None:
         self._planner.begin_anew()
         for way in (self._gossip, self._sliced):
@@ -228,6 +239,7 @@ class PlannedExchange(Exchange):
         return await self._gossip.add_completed()
 
     async def finish_run(self) -> bool:
+        self._fetched.close()
         await self._sliced.finish_run()
         return await self._gossip.finish_run()
 
@@ -300,6 +312,8 @@ class PlannedExchange(Exchange):
         way = Slices() if self._sliced.is_in_use else await self._choose_way(done)
         if isinstance(way, Slices):
             planner.on_contributed(way, completed=self._local.progress.position.round)
+            if not self._sliced.is_in_use:
+                done = await self._make_joint_state(done, founds=way.first_head is not None)
             return await self._sliced.encode(done, message, way.first_head)
 
         decision = way.decision
@@ -311,6 +325,21 @@ class PlannedExchange(Exchange):
         planner.on_encoded(replace(decision, form=encoded.form))  # the form that it really has
         self._measured.encode_s = encoded.seconds
         return message
+
+    async def _make_joint_state(self, done: LocalDone, *, founds: bool) -> LocalDone:
+        """Let the learner make the state with which this peer `founds` a history, and return `done`
+        with its digest. A partner may have founded one with the same fetched model already."""
+        model = self._fetched.take_for(self._partners.near())
+        if not done.has_change:  # nothing would carry what this peer has trained since
+            model = None
+        if model is None and not founds:
+            return done
+        payload = []
+        if model is not None:
+            with suppress(OSError):  # without room, a partner has to download the joint state
+                payload = [await trio.to_thread.run_sync(ready_to_give, model, self._setup.scratch)]
+        state, _ = await self._setup.learner.call(FoundHistory(), JointStateMoved, payload)
+        return replace(done, reference_digest=state.digest)
 
     async def _choose_way(self, done: LocalDone) -> Gossip | Slices:
         planner = self._planner
@@ -341,6 +370,8 @@ class PlannedExchange(Exchange):
         gathered = averaged.gathered
         mixed = averaged.mixed
         self._gossip.on_mixed(trained, averaged)
+        if gathered.models:
+            self._fetched.clear()
         if not self.turn.is_planned:
             return
         self._sliced.on_mixed(trained, averaged)

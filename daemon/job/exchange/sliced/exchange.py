@@ -36,7 +36,6 @@ from learner.job.sections.plan import MAX_BITS
 from learner.job.streaming import Leg
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import LocalDone
-from learner.protocol.slices import FoundHistory, JointStateMoved
 from learner.slices import commands, events
 from learner.slices.events import RESULT, STATE
 from learner.slices.history import Entry, Head, Report
@@ -245,14 +244,14 @@ class SlicedExchange(Exchange):
         self, done: LocalDone, message: Buffer, first_head: Head | None = None
     ) -> Buffer:
         """After the steps, work until this peer's changes are on their way, or the turn is over. A
-        peer without a history founds one with `first_head`, or else joins a neighbour's."""
+        peer without a history founds one with `first_head` and the joint state that `done` names,
+        or else joins a neighbour's."""
         driver = self._driver
         driver.unlinked = tuple(map(short, self._unlinked()))
         self._compare_heads()
         report = self._report(done)
         if first_head is not None:
-            state, _ = await self._setup.learner.call(FoundHistory(), JointStateMoved)
-            first_head = founded(first_head, state=state.digest)
+            first_head = founded(first_head, state=done.reference_digest)
         elif (
             driver.machine.exchange and done.reference_digest != driver.machine.exchange.head.state
         ):

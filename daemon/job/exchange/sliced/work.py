@@ -93,9 +93,10 @@ class Worker:
         phase = machine.phase
         statuses = machine.neighbours.statuses
         is_held = machine.neighbours.observed.is_held
+        receivers = [self._id_of(name) for name in machine.awaited_downloads]
         training = [
             self._id_of(name)
-            for name in machine.expected
+            for name in machine.expected.difference(machine.awaited_downloads)
             if name in statuses and not statuses[name].has_trained
         ]
         local.progress.waits.wait_for(() if is_held else training, trio.current_time())
@@ -111,6 +112,10 @@ class Worker:
             donor = (phase.download if isinstance(phase, Taking) else phase).donor
             reason = f"fetching the joint model from {local.name_of(self._id_of(donor))}"
             reason += self._driver.transfers.state_progress
+            status.change(Activity(State.TRAINING, reason))
+        elif receivers:
+            names = local.names_of(receivers)
+            reason = f"the exchange waits while the joint model is on its way to {names}"
             status.change(Activity(State.TRAINING, reason))
         elif machine.exchange is not None and not machine.neighbours.observed.working:
             others = map(self._id_of, machine.exchange.head.members.keys() - {self._driver.me})
