@@ -49,6 +49,7 @@ COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.Finish: Session.finish,
     messages.OfferMerge: Session.offer_merge,
     messages.Merge: Session.merge,
+    messages.Rest: Session.rest,
     messages.Attack: Session.attack,
     messages.Judge: Session.judge,
     **dict.fromkeys(get_args(SliceCommand), Session.exchange_slices),

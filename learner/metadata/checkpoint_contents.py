@@ -17,18 +17,21 @@ from typing import Any, BinaryIO
 
 from gossipd.system.files import whole_path
 from gossipd.system.private import open_private
-from learner.metadata.checkpoint_metadata import MAX_HEADER_BYTES, PREFIX_BYTES, NoCheckpoint
+from learner.metadata.checkpoint_metadata import (
+    CHECKSUMS,
+    DAMAGED,
+    MAX_HEADER_BYTES,
+    PREFIX_BYTES,
+    NoCheckpoint,
+)
 from learner.metadata.final_weights import WEIGHTS_KEY
 
-# Two keys in the file's metadata.
-CHECKSUMS = "checksums"  # only in format 2: JSON with the checksums, by the names of the tensors
-MODEL_ONLY = "model_only"  # marks a shrunk checkpoint
+MODEL_ONLY = "model_only"  # a key in the file's metadata, which marks a shrunk checkpoint
 METADATA = "__metadata__"  # the header's entry for the metadata; no tensor can have this name
 # Name prefixes of the tensors of the algorithm, of the optimizer, and of an unfinished round.
 TRAINING_STATE = ("memory.", "optimizer.", "ahead.", "correction.")
 PIECE_BYTES = 1 << 20
 ALIGNMENT_BYTES = 8
-DAMAGED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 
 def drop_training_state(path: Path) -> None:
@@ -42,6 +45,17 @@ def drop_training_state(path: Path) -> None:
         metadata = header.pop(METADATA)
         if CHECKSUMS in metadata and any(name.startswith(TRAINING_STATE) for name in header):
             _rewrite(path, path, _without_state(header), metadata, start=start)
+    except DAMAGED as error:
+        raise NoCheckpoint(f"it is damaged ({error})") from None
+
+
+def copy_model(path: Path, target: Path) -> None:
+    """Atomically replace `target` by a copy of a checkpoint of format 2, without its
+    TRAINING_STATE. Raises NoCheckpoint or OSError, in which case nothing has changed."""
+    try:
+        header, start = _read_header(path)
+        metadata = header.pop(METADATA)
+        _rewrite(path, target, _without_state(header), metadata, start=start)
     except DAMAGED as error:
         raise NoCheckpoint(f"it is damaged ({error})") from None
 

@@ -20,12 +20,16 @@ MAX_ROUNDS = 2**52  # well below the 2**53 that peers can send each other
 # exported file. It lets an earlier run's model be exported without the data. The table's columns
 # are left out, because the job has them.
 MEANING = "gossipd.meaning"
+# A key in the metadata of format 2: JSON with the checksums, by the names of the tensors.
+CHECKSUMS = "checksums"
 # A file beside a run's checkpoints that says which records are held out
 # (`learner.data.held_out.history`).
 RECORDS = "records.npz"
 SPLIT = "split.npz"  # the same without hashes of records; backups and deletions keep it
 _NAME = re.compile(r"checkpoint-(\d{8,})\.safetensors")
 FREEZING = "freezing"  # a key in the meaning: the version of model.freezing, if that matters
+# What the use of a damaged header can raise.
+DAMAGED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 
 class NoCheckpoint(ValueError):

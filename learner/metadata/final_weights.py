@@ -8,8 +8,10 @@ then the values.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
+import zlib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import BinaryIO
@@ -17,11 +19,14 @@ from typing import BinaryIO
 from gossipd.system.files import view_rest, whole_file
 from gossipd.system.scratch import Scratch
 from learner.metadata.checkpoint_metadata import (
+    CHECKSUMS,
+    DAMAGED,
     PREFIX_BYTES,
     CheckpointMetadata,
     NoCheckpoint,
     checkpoint_files,
     read_checkpoint_metadata,
+    read_metadata,
 )
 
 RECEIVED = "received-"  # the prefix of the name of a file with received weights
@@ -44,17 +49,29 @@ def read_final_weights(folder: Path) -> tuple[CheckpointMetadata, memoryview]:
 
 
 def has_final_weights(folder: Path, sha256: str, ranges: Ranges) -> bool:
-    """Whether these ranges of the weights in a run's newest checkpoint have this hash."""
-    path = next(iter(checkpoint_files(folder)), None)
-    if path is None:
+    """Whether these ranges of the weights in a run's newest checkpoint have this hash. A checkpoint
+    with damaged weights is skipped, as a learner would skip it."""
+    for path in checkpoint_files(folder):
+        with contextlib.suppress(*DAMAGED, OSError):
+            read_checkpoint_metadata(path)  # validates the header
+            with path.open("rb") as file:
+                _seek_weights(file)
+                if _sha256(file, ranges) == sha256:
+                    return True
+            if not _are_weights_damaged(path):
+                return False
+    return False
+
+
+def _are_weights_damaged(path: Path) -> bool:
+    """A checkpoint of format 1 has no checksum of the weights alone, and counts as intact."""
+    if (checksums := read_metadata(path).get(CHECKSUMS)) is None:
         return False
-    try:
-        read_checkpoint_metadata(path)  # validates the header
-        with path.open("rb") as file:
-            _seek_weights(file)
-            return _sha256(file, ranges) == sha256
-    except (OSError, ValueError, KeyError, TypeError):
-        return False
+    crc = 0
+    with path.open("rb") as file:
+        for left in range(_seek_weights(file), 0, -PIECE_BYTES):
+            crc = zlib.crc32(file.read(min(left, PIECE_BYTES)), crc)
+    return bool(crc != json.loads(checksums)[WEIGHTS_KEY]["crc32"])
 
 
 def sha256_of(weights: memoryview, ranges: Ranges) -> str:

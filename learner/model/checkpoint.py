@@ -29,8 +29,9 @@ from gossipd.inputs.metadata_keys import METADATA
 from gossipd.messages import Message, Remedy
 from gossipd.system.files import MAPPING_HOLDS_FILE
 from learner.metadata import checkpoint_contents
-from learner.metadata.checkpoint_contents import CHECKSUMS, MODEL_ONLY
+from learner.metadata.checkpoint_contents import MODEL_ONLY
 from learner.metadata.checkpoint_metadata import (
+    CHECKSUMS,
     MEANING,
     PREFIX_BYTES,
     CheckpointMetadata,

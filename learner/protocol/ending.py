@@ -1,7 +1,8 @@
 """Commands that follow the last round, and their replies.
 
 Finish lets the algorithm do its final work. Then comes the merge, in several steps. In each step,
-OfferMerge fetches the model to send, and Merge applies the models that were received.
+OfferMerge fetches the model to send, and Merge applies the models that were received. Rest
+follows the final checkpoint.
 """
 
 from __future__ import annotations
@@ -58,3 +59,17 @@ class Finished:
     """The reply to Finish."""
 
     was_called: bool  # whether the hook was called now, so that the model may have changed
+
+
+@dataclass(frozen=True, slots=True)
+class Rest:
+    """Free what only further rounds would need. Answered by Rested.
+
+    The last checkpoint must have the current state. A learner that trains on starts from there. So
+    SaveCheckpoint leaves that checkpoint as it is, until the model is replaced.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class Rested:
+    """The reply to Rest."""

@@ -31,7 +31,16 @@ from learner.protocol.candidates import (
     ScoreCandidate,
 )
 from learner.protocol.configuration import Configure, Configured
-from learner.protocol.ending import Finish, Finished, Merge, Merged, MergeOffered, OfferMerge
+from learner.protocol.ending import (
+    Finish,
+    Finished,
+    Merge,
+    Merged,
+    MergeOffered,
+    OfferMerge,
+    Rest,
+    Rested,
+)
 from learner.protocol.evaluation import (
     HARMS,
     HELPS,
@@ -153,6 +162,8 @@ __all__ = [
     "RanAhead",
     "ReadRows",
     "Reply",
+    "Rest",
+    "Rested",
     "RowsRead",
     "RunAhead",
     "RunLocal",
@@ -209,7 +220,7 @@ Command = (
     | KeepCandidate | ScoreCandidate | ChooseCandidate
     | Judge | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute
     | TakeTotal | CompareRecords | MeanCommand | Encode | LoadKernels | SliceCommand
-    | CheckFile
+    | CheckFile | Rest
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
@@ -217,7 +228,7 @@ Reply = (
     | CandidateScored
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
     | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared | MeanStepDone | Encoded
-    | KernelsLoaded | SliceReply | FileChecked
+    | KernelsLoaded | SliceReply | FileChecked | Rested
 )  # fmt: skip
 Message = Command | Reply
 

@@ -25,6 +25,7 @@ from gossipd.script.transport.segments import (
     Segments,
     segment_names,
 )
+from gossipd.system.pages import release
 from gossipd.system.shared_memory import new_segment
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_metadata import checkpoint_files
@@ -102,6 +103,13 @@ class SharedModel:
     def release_fragment(self) -> None:
         """Free the values and the gradient of the last fragment."""
         self._segments.release_fragment(trained=self.layout.trained)
+
+    def release_turns(self) -> None:
+        """Free all segments but the model, because no turn follows."""
+        segments = self._segments
+        for segment in (segments.sent, segments.correction, segments.gradient, segments.fragment):
+            if segment is not None:
+                release(segment)
 
     def close(self) -> None:
         """Close the descriptors, so that no further script can get the memory."""

@@ -22,6 +22,7 @@ import torch
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.private import Secret
 from gossipd.script.model import frozen
+from gossipd.system.pages import release_heap
 from gossipd.system.scratch import Scratch
 from learner import algorithms
 from learner.algorithms.by_clock import RoundClock
@@ -423,6 +424,7 @@ class Session:
 
     def exchange(self, command: SumCommand, payload: Received) -> Answer:
         """Answer a command of secure aggregation."""
+        self._model.is_resting = False  # it may change the state
         return self._exchange.answer(command, payload, self.round)
 
     def meet(self, command: messages.Meet, payload: Received) -> Answer:
@@ -456,6 +458,23 @@ class Session:
         merged = self._merging.merge(command, payload)
         self._mark_joint(was_joint or len(merged.rejected) < len(command.senders))
         return merged, NO_PAYLOAD
+
+    def rest(self, command: messages.Rest, payload: Received) -> Answer:
+        """Free the training state, which is in the final checkpoint, and the rounds' buffers."""
+        self._model.is_resting = True
+        # With secure aggregation, a member that has missed the end may still fetch that state.
+        if self._gossip is not None:
+            self._algorithm.forget()  # first, so that the streaming's end copies nothing
+            self._gossip.forget()
+            self._gossip.sliced.forget()
+            self._gossip.joint.drop()
+            self._gossip.neighbours.clear()
+            if self._script is not None:
+                self._script.model.memory.release_turns()
+        if self._pool is not None:
+            self._pool.drop_unused()
+        release_heap()
+        return messages.Rested(), NO_PAYLOAD
 
     def bootstrap(self, command: messages.Bootstrap, payload: Received) -> Answer:
         """Start from the average of other peers' models, as a peer does that joins or is behind."""

@@ -25,7 +25,7 @@ from learner.data.dataset import Dataset
 from learner.errors import LearnerError, on_error
 from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Job
-from learner.metadata.checkpoint_metadata import FREEZING, CheckpointMetadata
+from learner.metadata.checkpoint_metadata import FREEZING, CheckpointMetadata, checkpoint_files
 from learner.metadata.model_figures import BEST, LAST
 from learner.model import checkpoint, fragments, model_file
 from learner.model.new_file import NewFile
@@ -138,6 +138,11 @@ class ModelFiles:
         started = time.perf_counter()
         model = self._model
         evaluation = model.evaluate_if_changed() if evaluates else model.evaluation
+        # A new file would lack the training state that the final one has.
+        if model.is_resting and (saved := checkpoint_files(self.folder)):
+            seconds = time.perf_counter() - started
+            figures = model.figures(evaluation)
+            return messages.CheckpointSaved(str(saved[0]), model.round, seconds, figures)
         # The columns are left out, because the checkpoint has them in its job.
         meaning = {
             key: value for key, value in self._metadata(evaluation).items() if key != "columns"

@@ -46,6 +46,7 @@ class LocalModel:
         self.round = 0
         self.earlier_rounds = 0  # the rounds that trained the model in earlier runs
         self.awaits_finish = False  # whether the algorithm's `finish` hook is still to be called
+        self.is_resting = False  # whether the last checkpoint is final (`messages.Rest`)
         self.scoring = scoring_of(job, data)  # computes the task's metrics from predictions
         # The last evaluation's scores. The next one reuses their metrics of the constant answer.
         self._scores: Scores | None = None
@@ -125,6 +126,7 @@ class LocalModel:
             raise
         self.algorithm.forget()
         self.awaits_finish = False
+        self.is_resting = False
         self.exchange.on_model_replaced()
         self._previous = None
         return evaluation

@@ -68,16 +68,14 @@ async def test_a_finished_job_submitted_again_is_finished_and_says_how_to_contin
         assert one.saw("train.finished")[-1] == {"round": 6, "reason": str(one.progress.reason)}
 
 
-async def test_if_the_earlier_runs_newest_checkpoint_is_damaged_the_older_one_is_used(
-    peers, small_job
-):
+async def test_if_the_earlier_runs_newest_checkpoint_is_damaged_its_spare_is_used(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=7))
         await one.until_state("finished")
         newest = max((one.config.data_dir / "checkpoints").glob("*/*"))
         data = newest.read_bytes()
         newest.write_bytes(data[:-1] + bytes([data[-1] ^ 1]))
-        assert await submitted(one, training(small_job, rounds=9)) == [7, 8, 9]
+        assert await submitted(one, training(small_job, rounds=9)) == [8, 9]
 
 
 async def test_a_checkpoint_folder_that_was_moved_away_is_not_continued(peers, small_job):

@@ -34,7 +34,7 @@ from gossipd.system.scratch import IN_MEMORY, Scratch
 from gossipd.system.shared_memory import can_shrink
 from learner.protocol.channel import PREFIX, Buffer, as_parts, body_bytes, pack, unpack
 from learner.protocol.loans import Loans
-from learner.protocol.messages import Command, Failed, GoOn, Reply, Working
+from learner.protocol.messages import Command, Failed, GoOn, Reply, Rested, Working
 from learner.protocol.shared_memory import Payload, Pool, close_all
 from learner.sandbox.confinement import Reach, environment, program, with_home
 from overlay.transport.websocket import open_unwrapping_nursery
@@ -101,7 +101,7 @@ class LearnerProcess:
     """A running learner process."""
 
     def __init__(
-        self, sock: socket.socket, process: trio.Process, loans: Loans, scratch: Scratch
+        self, sock: socket.socket, process: trio.Process, loans: Loans, scratch: Scratch, pool: Pool
     ) -> None:
         """`sock` is a non-blocking standard socket. A Trio socket would yield to the scheduler at
         each call, which costs time.
@@ -109,6 +109,7 @@ class LearnerProcess:
         self._socket = sock
         self._loans = loans
         self._scratch = scratch
+        self._pool = pool
         self._process = process
         self._lock = trio.Lock()
 
@@ -136,6 +137,8 @@ class LearnerProcess:
         if not isinstance(reply, answer):
             self._process.kill()
             raise LearnerDied(f"answered {type(command).__name__} with {type(reply).__name__}")
+        if isinstance(reply, Rested):  # no further round needs memory for the partners' messages
+            self._pool.drop_unused()
         return reply, data
 
     async def died(self) -> LearnerDied:
@@ -265,7 +268,7 @@ async def open_learner(
             async with open_unwrapping_nursery() as nursery:
                 nursery.start_soon(bound_log, log_file)
                 with pool.opened():
-                    yield LearnerProcess(sock, process, loans, scratch)
+                    yield LearnerProcess(sock, process, loans, scratch, pool)
                 nursery.cancel_scope.cancel()
         finally:
             await _end(sock, process)

@@ -4,7 +4,7 @@ All lists of `runs` are in the order of `saved_runs`: the most recently saved ru
 
 Rules kept here:
 - every run keeps its last checkpoint until the owner deletes it; only the current run keeps two.
-  `daemon.job.training.retention` decides whether a checkpoint keeps its optimizer state;
+  `daemon.job.training.retention` decides what these keep when the run has finished;
 - a run of a script's experiment continues only an earlier version of that same run, or its parent;
 - a run with secure aggregation may start from an earlier model only if that is a joint model,
   because a member's own model must stay secret.

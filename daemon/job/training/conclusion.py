@@ -29,11 +29,13 @@ from daemon.job.state.metric_drops import collapse_warning
 from daemon.job.state.run_table import Outcome, read_rows
 from daemon.job.state.status_keeper import Scope
 from daemon.job.training.ending import Ending
-from daemon.job.training.retention import trim_earlier_runs
+from daemon.job.training.retention import make_spare, trim_earlier_runs
 from daemon.job_commands import text_with_job
 from gossipd.messages import Message
 from gossipd.script.protocol import ONLY_EVALUATED
 from learner.protocol.messages import (
+    Rest,
+    Rested,
     ScriptTold,
     TellScript,
 )
@@ -116,9 +118,18 @@ class Conclusion:
         final = await self._one_model.post()
         self._local.contribution.on_end(final.sha256)
         final_figures.see_model(final)
-        if job.trains_script:
-            await self._finish_script(reason)
+        last_words = await self._end_scripts_run(reason) if job.trains_script else []
+        # A script that is finished may end its daemon or begin another run, so do this first.
+        await self._rest()
+        for command in last_words:
+            await self._learner.call(command, ScriptTold)
         self._report_end(reason)
+
+    async def _rest(self) -> None:
+        """Free the memory and the disk space that only further rounds would need."""
+        if not self._local.progress.checkpoint.error:  # or else only the learner has the state
+            await self._learner.call(Rest(), Rested)
+            await trio.to_thread.run_sync(make_spare, self._folder)
 
     @property
     def _has_ended_alone(self) -> bool:
@@ -135,7 +146,8 @@ class Conclusion:
         was_finished_by_old_release = OLDER in tally.gaps and not tally.rounds
         return tally.has_final_model or was_finished_by_old_release
 
-    async def _finish_script(self, reason: str) -> None:
+    async def _end_scripts_run(self, reason: str) -> list[TellScript]:
+        """Choose the best model, and store the outcome. Returns what to tell the script."""
         job = self._job
         progress = self._local.progress
         why_withheld = self._owners.post()
@@ -160,9 +172,8 @@ class Conclusion:
         lines += best_lines
         if (outcome := self._local.run_table.outcome_of(self._run)) is not None:
             lines += self._warnings_of(outcome)
-        for line in filter(None, lines):
-            await self._learner.call(TellScript("say", line), ScriptTold)
-        await self._learner.call(TellScript("finish", end_text), ScriptTold)
+        said = [TellScript("say", line) for line in lines if line]
+        return [*said, TellScript("finish", end_text)]
 
     def _has_entered_owners(self) -> bool:
         outcome = self._local.run_table.outcome_of(self._run)

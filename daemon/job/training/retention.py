@@ -1,7 +1,10 @@
-"""Frees disk space: reduces the checkpoints of old finished runs to their models.
+"""Frees disk space: reduces the checkpoints of finished runs to their models.
 
 A checkpoint also holds the *training state* of the algorithm and the optimizer. A finished run
 needs that only until a later run supersedes it (`checkpoint_folders.supersedes`).
+
+The checkpoint before the final one is only of use if the final one gets damaged. A copy of the
+final model serves that better, and is smaller. So that copy, the *spare*, takes its place.
 
 Rules kept here:
 - the store lists the finished runs that still have their training state. Only these runs are
@@ -13,17 +16,31 @@ Rules kept here:
 
 from __future__ import annotations
 
+import logging
 from pathlib import Path
 
 import trio
 
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.checkpoint_folders import drop_older_checkpoints, saved_runs, supersedes
-from learner.metadata.checkpoint_contents import drop_training_state
-from learner.metadata.checkpoint_metadata import NoCheckpoint
+from learner.metadata.checkpoint_contents import copy_model, drop_training_state
+from learner.metadata.checkpoint_metadata import NoCheckpoint, checkpoint_files
+
+log = logging.getLogger("gossipd.train")
 
 # The store's key for the finished runs that still have their training state.
 WITH_STATE = "runs_with_state"
+
+
+def make_spare(folder: Path) -> None:
+    """Replace the checkpoint before a run's final one by the spare. This blocks. After a failure,
+    as on a full disk, that checkpoint stays."""
+    try:
+        match checkpoint_files(folder):
+            case [final, earlier, *_]:
+                copy_model(final, earlier)
+    except (OSError, NoCheckpoint) as error:
+        log.info("the earlier checkpoint in %s keeps its size: %s", folder, error)
 
 
 async def trim_earlier_runs(local: LocalPeer, folder: Path) -> None:

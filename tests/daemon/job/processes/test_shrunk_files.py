@@ -17,7 +17,13 @@ from learner.protocol.candidates import FOLDER
 from learner.protocol.channel import Channel
 from learner.protocol.loans import Loans
 from learner.protocol.messages import Snapshot, SnapshotTaken
-from learner.protocol.shared_memory import SHARED_BYTES, allocate_to_give, close_all, segment_of
+from learner.protocol.shared_memory import (
+    SHARED_BYTES,
+    Pool,
+    allocate_to_give,
+    close_all,
+    segment_of,
+)
 from learner.sandbox.confinement import not_prevented
 
 pytestmark = pytest.mark.skipif(
@@ -81,7 +87,7 @@ async def test_a_reply_outlasts_the_learners_file(tmp_path):
         snapshot = model_in_file(tmp_path)
         Channel(learner_end).send(SnapshotTaken(3), snapshot)
         process = SimpleNamespace(pid=os.getpid())
-        learner = LearnerProcess(daemon_end, process, Loans(), Scratch(tmp_path))
+        learner = LearnerProcess(daemon_end, process, Loans(), Scratch(tmp_path), Pool())
         reply, received = await learner.call(Snapshot(), SnapshotTaken)
         trio.lowlevel.notify_closing(daemon_end)
     snapshot[0] = 7

@@ -8,10 +8,12 @@ import pytest
 import safetensors.torch
 import torch
 
-from daemon.job.training.checkpoint_folders import SavedRun, saved_runs, supersedes
+from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs, supersedes
+from daemon.job.training.retention import make_spare
 from learner.job.settings import Experiment, Job, Privacy
 from learner.metadata.checkpoint_contents import drop_training_state
-from learner.metadata.checkpoint_metadata import CheckpointMetadata, NoCheckpoint
+from learner.metadata.checkpoint_metadata import CheckpointMetadata, NoCheckpoint, checkpoint_files
+from learner.metadata.final_weights import has_final_weights, sha256_of
 from learner.model import checkpoint
 from tests.daemon.test_runs import submitted
 from tests.daemon.test_session import training
@@ -76,6 +78,75 @@ def test_a_run_keeps_its_state_while_a_job_can_continue_it(
 
     monkeypatch.setattr(SavedRun, "job", property(lambda run: run.metadata.job))
     assert supersedes(saved(latest, layout), saved(finished, "same")) is expected
+
+
+def save_two(folder, newer=TENSORS):
+    older = TENSORS | {"x": -MODEL["x"]}
+    return [checkpoint.save(folder, checkpoint.Checkpoint(METADATA, t)) for t in (older, newer)]
+
+
+def damage_weights(path):
+    data = path.read_bytes()
+    path.write_bytes(data.replace(MODEL["x"][0, 7:9].numpy().tobytes(), bytes(8)))
+
+
+@pytest.mark.parametrize("damage", [damage_weights, lambda path: path.write_bytes(b"")])
+def test_the_spare_stands_in_for_a_damaged_final_checkpoint(tmp_path, damage):
+    _, final = save_two(tmp_path)
+    make_spare(tmp_path)
+    damage(final)
+    ranges = [(0, 9000)]
+    sha256 = sha256_of(MODEL["x"].numpy().data.cast("B"), ranges)
+    assert has_final_weights(tmp_path, sha256, ranges)
+    torch.testing.assert_close(checkpoint.load_newest(tmp_path)[0].tensors, MODEL, rtol=0, atol=0)
+
+
+def test_an_older_checkpoint_does_not_stand_in_for_an_intact_one(tmp_path):
+    save_two(tmp_path)
+    sha256 = sha256_of((-MODEL["x"]).numpy().data.cast("B"), [(0, 9000)])
+    assert not has_final_weights(tmp_path, sha256, [(0, 9000)])
+
+
+@pytest.mark.parametrize("is_disk_full", [False, True])
+def test_the_older_checkpoint_stays_if_no_spare_can_be_made(tmp_path, monkeypatch, is_disk_full):
+    older, final = save_two(tmp_path)
+    before = older.read_bytes()
+    if is_disk_full:
+        monkeypatch.setattr(os, "utime", no_space)
+    else:
+        damage_weights(final)
+    make_spare(tmp_path)
+    assert older.read_bytes() == before
+    assert sorted(tmp_path.iterdir()) == [older, final]
+
+
+async def test_a_finished_run_keeps_its_training_state_once_and_only_on_the_disk(peers, small_job):
+    async with peers() as start:
+        one = await start("a", job=small_job)
+        await one.until_state("finished")
+        folder = checkpoint_dir(one.config.data_dir, one.progress.run)
+        final, spare = map(safetensors.torch.load_file, checkpoint_files(folder))
+        assert final["x"][0].equal(one.model())
+        assert spare["x"].equal(final["x"])
+        assert final.keys() - spare.keys() == {"memory.momentum"}
+        assert "memory.momentum" not in one.learner.learner._session._exchange.state()
+
+        before = {path: path.read_bytes() for path in checkpoint_files(folder)}
+        await one.job.stop(stopped=True)
+        assert {path: path.read_bytes() for path in checkpoint_files(folder)} == before
+        assert one.progress.results.last is not None
+
+
+async def test_a_model_that_is_imported_after_the_end_is_saved(peers, small_job, tmp_path):
+    async with peers() as start:
+        one = await start("a", job=small_job)
+        await one.until_state("finished")
+        await one.call("model.export", path=str(path := tmp_path / "model"))
+        ones = {name: torch.ones_like(t) for name, t in safetensors.torch.load_file(path).items()}
+        safetensors.torch.save_file(ones, tmp_path / "ones")
+        await one.call("model.import", path=str(tmp_path / "ones"))
+        saved, _ = checkpoint.load_newest(checkpoint_dir(one.config.data_dir, one.progress.run))
+        assert saved.tensors["x"].eq(1).all()
 
 
 async def test_superseded_runs_are_reduced_once_there_is_space(peers, small_job, monkeypatch):
