@@ -11,6 +11,8 @@ import logging
 import re
 from collections.abc import Container, Iterable
 from pathlib import Path
+from typing import Any
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -43,6 +45,10 @@ class CandidateFiles:
         self._scratch = Scratch(folder.parent)
         self._layout = layout
         self._size_bytes = size_bytes
+        # The learner could shrink a file, so a copy is sent (`gossipd.system.scratch`). All
+        # transfers of a file share one, which ends with the last of them.
+        self._copies: WeakValueDictionary[str, Any] = WeakValueDictionary()
+        self._copying = trio.Lock()
         for unfinished in self._folder.glob(".*"):  # of a learner or a daemon that was killed
             self.delete(unfinished.name)
 
@@ -61,11 +67,15 @@ class CandidateFiles:
     async def provide(self, sha256: str, *, round: int) -> Blob:
         """Serve a file that this peer's ballot lists. Raises FetchFailed."""
         self.active_at = trio.current_time()
-        try:
-            data = await trio.to_thread.run_sync(self._read, sha256)
-        except OSError:
-            raise FetchFailed("this candidate cannot be read") from None
-        return Blob(version=round, layout=self._layout, weight=0, data=data)
+        async with self._copying:
+            if (copy := self._copies.get(sha256)) is None:
+                try:
+                    # A slice of a view keeps only the object behind it alive.
+                    copy = (await trio.to_thread.run_sync(self._read, sha256)).obj
+                except OSError:
+                    raise FetchFailed("this candidate cannot be read") from None
+                self._copies[sha256] = copy
+        return Blob(version=round, layout=self._layout, weight=0, data=memoryview(copy))
 
     def _read(self, sha256: str) -> memoryview:
         with (self._folder / sha256).open("rb") as file:

@@ -1,9 +1,11 @@
 """A learner that shrinks a file must not kill the daemon, which would die of SIGBUS."""
 
+import gc
 import os
 import socket
 import subprocess
 import sys
+import weakref
 from types import SimpleNamespace
 
 import pytest
@@ -111,3 +113,25 @@ def test_a_file_that_ends_early_is_an_error(tmp_path):
     (tmp_path / "short").write_bytes(MODEL)
     with (tmp_path / "short").open("rb") as file, pytest.raises(OSError, match="lacks 5 bytes"):
         Scratch(tmp_path).read(file, len(MODEL) + 5)
+
+
+async def test_the_transfers_of_a_candidate_share_one_copy(tmp_path):
+    path = tmp_path / "run" / FOLDER / "1f"
+    path.parent.mkdir(parents=True)
+    path.write_bytes(MODEL)
+    files = CandidateFiles(None, tmp_path / "run", layout="", size_bytes=len(MODEL))
+    rests = []
+
+    async def send():
+        rests.append((await files.provide("1f", round=1)).data[5:])
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(send)
+        nursery.start_soon(send)
+    await send()
+    assert len({id(rest.obj) for rest in rests}) == 1
+    assert rests[0] == MODEL[5:]
+    copy = weakref.ref(rests[0].obj)
+    rests.clear()
+    await trio.to_thread.run_sync(gc.collect)  # the idle thread has held its last result
+    assert copy() is None
