@@ -16,6 +16,8 @@ Work that goes on beside any activity, such as a large file, adds a *remark* to 
 Rules kept here:
 - a scope that ends by an error or a cancellation publishes nothing. The learner is about to end,
   and clients must not see the outer activities pass by;
+- a remark is added to the status as it was last computed, so it brings no outer activity to light
+  either. If its block is cancelled, it disappears without being published;
 - a failure is forgotten once another status has replaced it;
 - a new run clears all inputs, so the tasks of the old run cannot show their activities any more.
 """
@@ -25,6 +27,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+
+import trio
 
 from daemon.job.life import Activity, Failure, State, Status, status_of
 from daemon.job.state.progress import Progress
@@ -74,12 +78,14 @@ class StatusKeeper:
         self._failure: Failure | None = None
         self._scopes: list[Scope] = []  # the outermost first
         self._remarks: dict[object, str] = {}
+        self._computed = progress.status  # the status without the remarks
         self._never_runs = False
 
     def never_runs(self, status: Status) -> None:
         """Keep `status` for all runs, in a process that starts no learner. Publishes nothing."""
         self._never_runs = True
         self._obstacle = status
+        self._computed = status
         self._progress.status = status
 
     def begin_run(self) -> None:
@@ -89,6 +95,7 @@ class StatusKeeper:
             self._failure = None
             self._scopes.clear()
             self._remarks.clear()
+            self._computed = NEW_JOB
             self._progress.status = NEW_JOB
 
     def on_obstacle(self, obstacle: Status | None) -> None:
@@ -123,13 +130,17 @@ class StatusKeeper:
         def remark(text: str) -> None:
             if key in self._remarks:  # else a new run has begun
                 self._remarks[key] = text
-                self._update()
+                self._publish()
 
         try:
             yield remark
+        except trio.Cancelled:
+            if self._remarks.pop(key, ""):
+                self._progress.status = self._with_remarks()
+            raise
         finally:
             if self._remarks.pop(key, ""):
-                self._update()
+                self._publish()
 
     def _update(self) -> None:
         pause, activity = self._innermost()
@@ -138,10 +149,17 @@ class StatusKeeper:
             return
         if self._failure is not None and status is not self._failure.status:
             self._failure = None
-        reason = self._reword(status.reason)
+        self._computed = replace(status, reason=self._reword(status.reason))
+        self._publish()
+
+    def _with_remarks(self) -> Status:
+        reason = self._computed.reason
         if remarks := "; ".join(filter(None, self._remarks.values())):
             reason = reason.prefixed(f"{remarks}; ") if reason else Message(remarks)
-        status = replace(status, reason=reason)
+        return replace(self._computed, reason=reason)
+
+    def _publish(self) -> None:
+        status = self._with_remarks()
         before = self._progress.status
         if status != before:
             self._progress.status = status

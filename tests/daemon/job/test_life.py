@@ -1,6 +1,7 @@
 """Which input decides a job's status, and what clients see of the scopes of activities."""
 
 import pytest
+import trio
 
 from daemon.job.life import (
     BOOTSTRAPPING,
@@ -126,3 +127,25 @@ def test_a_peer_without_a_learner_stays_off(keeper, progress, published):
     keeper.never_runs(Status(State.OFF))
     keeper.begin_run()
     assert (progress.state, published) == ("off", [])
+
+
+async def test_a_cancelled_remark_goes_without_being_published(keeper, progress, published):
+    with keeper.doing(TRAINING):
+        with trio.CancelScope() as scope, keeper.remarking() as remark, keeper.doing(BOOTSTRAPPING):
+            remark("writing")
+            published.clear()
+            scope.cancel()
+            await trio.lowlevel.checkpoint()
+        assert (published, progress.status) == ([], Status(State.BOOTSTRAPPING))
+
+
+def test_a_remark_that_fails_goes_and_shows_no_outer_activity(keeper, progress, published):
+    def write():
+        with keeper.remarking() as remark, keeper.doing(BOOTSTRAPPING):
+            remark("writing")
+            raise OSError
+
+    with keeper.doing(TRAINING):
+        with pytest.raises(OSError):
+            write()
+        assert (published[-1], str(progress.reason)) == (State.BOOTSTRAPPING, "")
