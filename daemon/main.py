@@ -5,7 +5,7 @@ listens, restores its state, serves the control API and trains. To change its ke
 it creates a new node in the same process.
 
 On SIGTERM or SIGINT it leaves the network and saves the model, which takes seconds, or longer for a
-large model. A second signal ends the process at once.
+large model. Exports that are under way may finish. A second signal ends the process at once.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.processes.learner_process import Learner, open_learner
 from daemon.job.processes.process_log import bound_log
 from daemon.job.received_memory import allocate_received
+from daemon.job.state.waiting import exporting_s
 from daemon.listening import (
     explain_listen_error,
     is_undecided,
@@ -129,7 +130,7 @@ async def run_node(
                         else:
                             await enter_network(node, None)
                             previous.replaced_by(node)
-                        await _until_it_leaves(node)
+                        await _until_it_leaves(node, control)
                     previous = node
                     # The owner has deleted the study. The next node gets a new store and key.
                     if node.wants_erasure:
@@ -161,14 +162,25 @@ async def _serve_control(control: ControlApi, node: Node) -> None:
         raise StartFailed(f"cannot open the control API: {reason}") from error
 
 
-async def _until_it_leaves(node: Node) -> None:
+async def _until_it_leaves(node: Node, control: ControlApi) -> None:
     await node.stopped()
     if not node.wants_restart:
         notify("STOPPING=1")
     await trio.sleep(ANSWER_S)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(leave_network, node)
+        nursery.start_soon(_finish_exports, node, control)
         await node.catalogue.save()
+
+
+async def _finish_exports(node: Node, control: ControlApi) -> None:
+    """Wait a limited time until the exports that are under way have reached their clients."""
+    jobs = [job.local for job in node.catalogue.jobs()]
+    if under_way := list(filter(None, [control.downloads, *(local.exports for local in jobs)])):
+        deadline = trio.current_time() + max(exporting_s(local.progress) for local in jobs)
+        for work in under_way:
+            await work.wait(max(0.0, deadline - trio.current_time()))
+        await trio.sleep(ANSWER_S)
 
 
 @asynccontextmanager

@@ -43,6 +43,7 @@ class ControlApi:
         self._nursery = nursery
         self._node: Node | None = None
         self._transfers = Transfers(config.data_dir)  # uploads and downloads of model files
+        self.downloads = self._transfers.downloads
         self._auditor = Auditor(config.data_dir)
         self._refusals = Refusals()  # counts the requests that had no valid token
         # Set, and replaced by a new event, whenever a new node takes over.

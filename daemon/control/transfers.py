@@ -35,6 +35,7 @@ from daemon.control.bodies import Upload, content_length, send_parts
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Method, answer
 from daemon.control.responses import Receive, Send, reply
+from daemon.under_way import UnderWay
 from gossipd.system.files import is_disk_full, remove_tree
 from gossipd.system.private import make_private_folder
 
@@ -70,6 +71,7 @@ class Transfers:
         self._data_dir = data_dir
         self._folder = data_dir / FOLDER
         self._places = trio.Semaphore(MAX_TRANSFERS)
+        self.downloads = UnderWay()  # of exported models, for which the daemon's stop waits
 
     def delete_leftovers(self) -> None:
         """Delete the temporary files of a daemon that was killed."""
@@ -104,7 +106,11 @@ class Transfers:
                 case "OPTIONS", _:
                     await reply(send, 204, "")
                 case "GET", "/model":
-                    await self._export(methods, query, receive, send)
+                    with self.downloads.holding():
+                        await self._export(methods, query, receive, send)
+                case "GET", "/folder":
+                    with self.downloads.holding():
+                        await self._send_archive(ARCHIVES[path], methods, query, receive, send)
                 case "GET", _:
                     await self._send_archive(ARCHIVES[path], methods, query, receive, send)
                 case "PUT", "/model":

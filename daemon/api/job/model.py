@@ -13,9 +13,10 @@ from __future__ import annotations
 import contextlib
 import json
 import re
+import secrets
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, cast
@@ -48,7 +49,7 @@ from gossipd.api.models import (
 from gossipd.api.parameters import RunName, WantsBest, WantsLastComplete, WantsPersonal
 from gossipd.messages import Message, Remedy
 from gossipd.quantities import progress_in_words
-from gossipd.system.files import is_disk_full, remove
+from gossipd.system.files import is_disk_full, remove, remove_tree, replace
 from learner.metadata.checkpoint_metadata import RECORDS, SPLIT
 from learner.metadata.model_figures import BEST, LAST, about_export
 from learner.protocol.messages import (
@@ -70,6 +71,10 @@ NEXT_ROUND_S = 60.0  # the longest wait for this peer's next round, in `model.ga
 NO_PERSONAL = (
     "this peer has stored no personal tensors of that model. A script with `personal` stores those"
     " of the last model, and with `best` those of the best one. Export it without them"
+)
+INTERRUPTED = (
+    "nothing was written, because the learner has ended during the export ({}); export the model"
+    " again"
 )
 NO_LAST_COMPLETE = (
     "this run has kept no such model: it needs an owner that has trained, has stopped, and has not"
@@ -123,20 +128,20 @@ async def export(
         message = f"{path!r} must be an absolute path in a folder that exists"
         raise RpcError(Code.BAD_PATH, message)
     run = run or job.run
-    stored = await _personal_file(job, run, best, last_complete) if personal else None
-    exported = None
-    if last_complete:
-        exported = await _export_kept(job, target, run, LAST_COMPLETE_FILE)
-        if exported is None:
-            raise RpcError(Code.UNKNOWN_RUN, NO_LAST_COMPLETE)
-    elif best:
-        exported = await _export_kept(job, target, run, BEST_FILE)
-    exported = exported or await _export_last(job, target, run)
-    if stored is not None:
-        await _add_personal(target, stored)
-    provenance = await provenance_for_export(job, run)
-    with _file_errors():
-        exported["size_bytes"] = await _seal(job, target, provenance)
+    with job.local.exports.holding():
+        stored = await _personal_file(job, run, best, last_complete) if personal else None
+        async with _whole_export(target) as file:
+            if last_complete:
+                if not await _export_kept(job, file, run, LAST_COMPLETE_FILE):
+                    raise RpcError(Code.UNKNOWN_RUN, NO_LAST_COMPLETE)
+            elif not (best and await _export_kept(job, file, run, BEST_FILE)):
+                await _export_last(job, file, run)
+            if stored is not None:
+                await _add_personal(file, stored)
+            provenance = await provenance_for_export(job, run)
+            with _file_errors():
+                size_bytes = await _seal(job, file, provenance)
+    exported: ExportedModel = {"path": str(target), "size_bytes": size_bytes}
     if not best or last_complete:
         return exported
     # If the run has no best model, the last one was written. So say which model the file has, and
@@ -170,15 +175,41 @@ async def export_folder(
     file = target / ".model.part"
     run = run or job.run
     try:
-        exported = await export(job, str(file), best, run, last_complete)
-        if not best:  # with `best`, `export` has added its notes already
-            notes = await trio.to_thread.run_sync(lambda: about_export(file, wanted=LAST))
-            exported = {**exported, **notes}
-        files = await StoredRuns(job).as_folder(run, file, target)
+        with job.local.exports.holding():
+            exported = await export(job, str(file), best, run, last_complete)
+            if not best:  # with `best`, `export` has added its notes already
+                notes = await trio.to_thread.run_sync(lambda: about_export(file, wanted=LAST))
+                exported = {**exported, **notes}
+            files = await StoredRuns(job).as_folder(run, file, target)
     finally:
         remove(file)
     size = sum([(await trio.Path(target / name).stat()).st_size for name in files])
     return {**exported, "path": folder, "size_bytes": size, "files": files}
+
+
+@contextlib.asynccontextmanager
+async def _whole_export(target: Path) -> AsyncIterator[Path]:
+    """Yield the path of a file that replaces `target` if the block succeeds. Raises RpcError.
+
+    That file is in a new folder, which is deleted with all that a killed learner has left there.
+    """
+    # `tempfile` would make the folder private, and on Windows the file would inherit that.
+    folder = target.parent / f".gossipd-{secrets.token_hex(4)}"
+    file = folder / target.name
+    with _file_errors():
+        await trio.Path(folder).mkdir()
+    try:
+        yield file
+        with _file_errors():
+            await trio.to_thread.run_sync(replace, file, target)
+    except RpcError as error:
+        if error.data.get("cause") == "died":
+            raise RpcError(error.code, INTERRUPTED.format(error), cause="died") from None
+        error.args = (str(error).replace(str(file), str(target)),)
+        raise
+    finally:
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(lambda: remove_tree(folder, ignore_errors=True))
 
 
 async def _seal(job: LocalJob, file: Path, provenance: Provenance) -> int:
@@ -216,7 +247,7 @@ async def _add_personal(target: Path, stored: Path) -> None:
         raise RpcError(Code.STORE_FAILED, message, kind="store_failed") from None
 
 
-async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
+async def _export_last(job: LocalJob, target: Path, run: str) -> None:
     """Export a run's last model, from the running learner or else from the run's checkpoint."""
     progress = job.local.progress
     # A finished learner that is still loaded (`is_ready`) has the final model. Otherwise, if the
@@ -226,7 +257,8 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
         await make_final(job, run)
     if (saved := await _saved_run_to_read(job, run)) is not None:
         with _file_errors():
-            return await StoredRuns(job).export(saved, target)
+            await StoredRuns(job).export(saved, target)
+        return
     # There is no tally until a learner has loaded the current run. If the job is also off, stopped
     # or failed (`is_halted`), none will, so point the owner to the earlier runs.
     was_never_loaded = job.local.contribution.tally is None
@@ -241,8 +273,7 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
             if run and is_halted:
                 raise _without_checkpoint(Message.of(error), has_best=has_best) from None
             raise
-        written = await current.export_model(target)
-    return {"path": written.path, "size_bytes": written.size_bytes}
+        await current.export_model(target)
 
 
 def _without_checkpoint(halt: Message, *, has_best: bool) -> RpcError:
@@ -292,18 +323,18 @@ async def _saved_run_to_read(job: LocalJob, run: str) -> SavedRun | None:
     return None
 
 
-async def _export_kept(job: LocalJob, target: Path, run: str, name: str) -> ExportedModel | None:
-    """Copy the file `name` from a run's checkpoint folder to `target`. Returns None if there is no
-    such file.
+async def _export_kept(job: LocalJob, target: Path, run: str, name: str) -> bool:
+    """Copy the file `name` from a run's checkpoint folder to `target`. Returns whether there is
+    such a file.
     """
     if run and run != job.run:
         await StoredRuns(job).named(run)  # raises for an unknown run
     kept = checkpoint_dir(job.config.data_dir, run or job.run) / name
     if not await trio.Path(kept).is_file():
-        return None
+        return False
     with _file_errors():
         await trio.to_thread.run_sync(shutil.copyfile, kept, target)
-    return {"path": str(target), "size_bytes": (await trio.Path(target).stat()).st_size}
+    return True
 
 
 @method(

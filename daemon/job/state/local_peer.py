@@ -46,6 +46,7 @@ from daemon.storage.job_store import JobStore
 from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
 from daemon.storage.store import PrivateSteps, StoreFailed
+from daemon.under_way import UnderWay
 from learner.job.settings import Job
 from learner.protocol.messages import Judged
 from overlay.transfer.data_link import Blob
@@ -100,6 +101,7 @@ class LocalPeer:
             on_change=self._on_status,
         )
         self.doing = self.status.doing  # `with local.doing(activity):` shows it in the status
+        self.exports = UnderWay()  # the owner's exports, for which a stop waits
         self.gate = Gate(self.is_recipient)
         # Counts the members that train this job.
         self.trainers = Trainers(

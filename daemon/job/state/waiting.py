@@ -52,6 +52,7 @@ MIN_WAIT_S = 2.0
 # The lowest speed at which a peer copies, hashes or saves a model, in bytes per second. A guess for
 # a busy hard disk.
 MIN_COPY_RATE = 25e6
+EXPORT_S = 20.0  # a guess at an export of a small model, which may have to import PyTorch first
 
 
 @dataclass(slots=True)
@@ -149,6 +150,11 @@ def copying_s(size_bytes: int) -> float:
 def saving_s(progress: Progress) -> float:
     """Return what a time limit has to add where a learner or a script saves its training state."""
     return copying_s(CHECKPOINT_COPIES * progress.model.size_bytes)
+
+
+def exporting_s(progress: Progress) -> float:
+    """Return how long a stop waits for an export that is under way."""
+    return EXPORT_S + saving_s(progress)
 
 
 def merge_patience_s(progress: Progress) -> float:

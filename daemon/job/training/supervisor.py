@@ -34,7 +34,7 @@ from daemon.job.processes.script_process import SAVE_S, ScriptProcess
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.closed_group import OUTSIDE
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.waiting import saving_s
+from daemon.job.state.waiting import exporting_s, saving_s
 from daemon.job.training.configuration import Configuration
 from daemon.job.training.data_part import PartImpossible
 from daemon.job.training.data_use import record_use
@@ -233,7 +233,8 @@ class Supervisor:
 
     async def save(self, *, evaluates: bool = False) -> None:
         """Save a checkpoint before the learner ends, even in the middle of a round. If `evaluates`
-        is true, the model is evaluated too, and the status then shows these metrics.
+        is true, the model is evaluated too, and the status then shows these metrics. Exports that
+        are under way get time to finish.
         """
         run = self.current
         progress = self._local.progress
@@ -250,6 +251,7 @@ class Supervisor:
         if scope.cancelled_caught:
             reason = f"the learner does not answer; saved is round {progress.checkpoint.round or 0}"
             self._local.report("checkpoint.skipped", {"reason": reason})
+        await self._local.exports.wait(exporting_s(progress))
 
     async def finish_script(self, reason: str) -> None:
         """Tell the training script that it is finished. If this daemon has started the script, end
