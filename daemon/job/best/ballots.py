@@ -84,6 +84,10 @@ class Verdict(msgspec.Struct, frozen=True):
     owners: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_OWNERS)]
     voters: int = 0
 
+    def is_same_choice(self, other: Verdict | None) -> bool:
+        """Whether both give the same file of the best model."""
+        return other is not None and replace(other, voters=self.voters) == self
+
 
 class Ballot(msgspec.Struct, frozen=True):
     """A voter's notice.

@@ -109,6 +109,7 @@ class JointChoice:
         self._has_score = False  # whether the script's last evaluation gave a score
         self._rescored: set[Place] = set()  # the candidates that were scored from their files
         self._unstored: dict[str, float] = {}  # when each fetched file could not be written
+        self._has_lacked_room = False  # for one of its own candidates
         self._said: set[str] = set()
         self._show()
 
@@ -192,10 +193,18 @@ class JointChoice:
                 await self._pending_files.wait_for_followed()
                 self._own.change(has_ended=True)
         await self._await_verdict()
+        # The verdict has freed the room of its rivals. Try that before the script is told.
+        if self._ballot.verdict is not None and self._exported is None:
+            async with self._lock:
+                await self._advance()
         self._has_concluded = True
         self._local.touch()
-        has_file = self._exported is not None
-        return last_lines(self._local, self._tally(), has_file=has_file)
+        return last_lines(
+            self._local,
+            self._tally(),
+            exported=self._exported,
+            has_lacked_room=self._has_lacked_room,
+        )
 
     async def _await_verdict(self) -> None:
         quiet_s = QUIET_S + saving_s(self._local.progress)
@@ -353,6 +362,7 @@ class JointChoice:
             self._report_failure(error)
             return
         if scored.why_unwritten:
+            self._has_lacked_room = True
             self._report_failure(scored.why_unwritten.replace(scored.sha256, "…"))
         if scored.sha256:
             self._has_score = self._own.enter(place, scored)
@@ -366,6 +376,7 @@ class JointChoice:
         self._unwritten.discard(sha256)
         self._cost_s += trio.current_time() - began
         if error is not None:
+            self._has_lacked_room = True
             self._report_failure(str(error).replace(sha256, "…"))
         self._delete_unneeded_files()  # it may have been beaten meanwhile
 
@@ -405,7 +416,7 @@ class JointChoice:
         """Make a candidate the run's best model. Returns whether it is by now."""
         if await self._is_exporting():
             return False
-        if verdict == self._exported:
+        if verdict.is_same_choice(self._exported):
             return True
         owners = tuple(sorted(map(self._local.name_of, verdict.owners)))
         command = ChooseCandidate(
@@ -426,7 +437,7 @@ class JointChoice:
             on_end(error)
             return False
         self._export_ended = self._pending_files.follow(exported.pending, "the best model", on_end)
-        return not await self._is_exporting() and verdict == self._exported
+        return not await self._is_exporting() and verdict.is_same_choice(self._exported)
 
     async def _is_exporting(self) -> bool:
         """Whether an export is pending. After the last round, wait for it instead."""

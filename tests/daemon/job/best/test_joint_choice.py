@@ -9,7 +9,8 @@ import pytest
 import torch
 import trio
 
-from daemon.job.best.ballots import BALLOT
+from daemon.job.best import wording
+from daemon.job.best.ballots import BALLOT, Place, Verdict
 from daemon.job.best.joint_choice import JointChoice
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.processes.pending_files import PendingFiles
@@ -43,6 +44,7 @@ class Voter:
         self.is_live = True
         self.is_joint = True
         self.has_room = True
+        self.exports_fail = 0  # so many further ones find no room
         self.best_round = 0  # the loss is the distance from it
         self.voters = {} if voters is None else voters
         self.voters[name] = self
@@ -63,6 +65,8 @@ class Voter:
             store={},
             remember=lambda values: None,
             name_of=str,
+            added_name="",
+            touch=lambda: None,
             report=lambda kind, data: None,
         )
         self.choice = JointChoice(
@@ -111,6 +115,9 @@ class Voter:
             number = float(command.key)
             loss = abs(number - self.best_round)
             return CandidateScored(command.sha256, (number,) * 4, loss, 50, (50,)), b""
+        if isinstance(command, ChooseCandidate) and (self.exports_fail or not self.has_room):
+            self.exports_fail = max(0, self.exports_fail - 1)
+            raise LearnerFailed("disk", "the disk is full")
         if not isinstance(command, KeepCandidate):
             return Exported("", 0), b""
         if not self.is_joint:
@@ -216,6 +223,48 @@ async def test_a_voter_answers_for_a_file_that_it_cannot_store(tmp_path):
     await bob.skip(4)
     await ann.skip(3)
     assert ann.progress.results.best["owners"] == ["a"]
+
+
+async def test_a_full_disk_at_the_end_does_not_cost_the_best_model(tmp_path):
+    voter = Voter(tmp_path)
+    await voter.train(1)
+    voter.has_room = False
+    await voter.train(2)
+    best, missed = await voter.choice.conclude()
+    assert best.startswith("the best model is that of round 1")
+    assert missed == wording.SOME_NOT_STORED
+    assert voter.progress.results.best["round"] == 1
+
+
+async def test_the_best_model_gets_the_room_of_its_rivals_before_the_script_is_told(tmp_path):
+    voter = Voter(tmp_path)
+    voter.best_round = 2
+    await voter.train(1)
+    voter.progress.position.round = 2
+    voter.exports_fail = 1
+    (line,) = await voter.choice.conclude()
+    assert line.startswith("the best model is that of round 2")
+
+
+async def test_a_disk_that_was_always_full_is_named_as_the_cause(tmp_path):
+    voter = Voter(tmp_path)
+    voter.has_room = False
+    await voter.train(1)
+    assert await voter.choice.conclude() == [wording.NONE_STORED]
+
+
+async def test_an_earlier_choice_is_not_called_the_best_model(tmp_path):
+    ann, bob = voters_of(tmp_path, "ab")
+    for voter in (ann, bob, ann):
+        await voter.train(1)
+    verdict = Verdict(Place(2), "f" * 64, 0.0, ("b",), voters=2)
+    bob.choice._own.change(verdict=verdict)
+    bob.choice._own.publish()
+    choice = ann.choice
+    lines = wording.last_lines(
+        choice._local, choice._tally(), exported=choice._exported, has_lacked_room=False
+    )
+    assert lines == [wording.NOT_RECEIVED.format(2), wording.EARLIER_CHOICE.format(1)]
 
 
 async def test_the_candidates_are_counted_while_the_best_model_stays(tmp_path):
