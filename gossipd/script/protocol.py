@@ -108,8 +108,9 @@ class RunRefused(Refused):
 
 
 class WrongFlag(Refused, SystemExit):
-    """A flag of `gossipd run` does not fit the script, or the owner has answered no. Uncaught, it
-    ends the script with one line: a traceback would point at code that has no mistake."""
+    """A flag of `gossipd run` does not fit the script, the owner has answered no, or the machine
+    has no room for the model. Uncaught, it ends the script with one line: a traceback would point
+    at code that has no mistake."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)

@@ -83,6 +83,16 @@ NO_OFFER = "no-offer"
 TEXTS[NO_OFFER] = "it runs only a script that the leader offers, with gossipd run --offer"
 NO_PACKAGE = "no-package"
 TEXTS[NO_PACKAGE] = "its Python lacks a package that the script imports"
+# A *refusal* says that the model cannot fit, as `CODE:LACK`. Releases up to 0.8.0 show the text of
+# its CODE. Like later ones, they do not wait for this peer, whose owner has to make room first.
+MEMORY = "memory"
+DISK = "disk"
+REFUSALS = {
+    f"{NO_SCRIPT}:{MEMORY}": "its training script was refused there, for a lack of memory",
+    f"{NO_SCRIPT}:{DISK}": "its training script was refused there, for a lack of disk space",
+    f"{FAILED}:{MEMORY}": "the model was refused there, for a lack of memory",
+    f"{FAILED}:{DISK}": "the model was refused there, for a lack of disk space",
+}
 # The receiver itself chooses this text, without a code, for a peer whose script is about to start.
 SCRIPT_STARTS = "its script has not attached yet"
 UNKNOWN = "for a reason that this version does not know"
@@ -116,7 +126,7 @@ def text_of(sent: str, columns: Container[str], *, is_summed: bool = False) -> s
     texts = []
     for entry in sent.split("|"):
         code, _, column = entry.partition(":")
-        text = TEXTS.get(code, UNKNOWN)
+        text = REFUSALS.get(entry) or TEXTS.get(code, UNKNOWN)
         texts.append(text.format(column=column if column in columns else ANOTHER))
     more = f" and {len(texts) - MAX_SHOWN} more" if len(texts) > MAX_SHOWN else ""
     return ", ".join(texts[:MAX_SHOWN]) + more

@@ -196,6 +196,7 @@ class Working:
     steps: int  # the batches of the whole round
     no_script: str = ""  # if the learner waits for a training script: the reason; else ''
     left_s: float | None = None
+    refusal: str = ""  # if the last script did not fit: its code in `reasons.REFUSALS`
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,9 @@ NOT_FINITE = (
     " gradients"
 )
 
+# Gets the reason for the owner, and the reason code of a refusal or ''.
+OnWaiting = Callable[[str, str], None]
+
 
 class AttachedScript:
     """The current script of a run, or the last one while none is attached."""
@@ -82,7 +85,7 @@ class AttachedScript:
 
     # Admission.
 
-    def wait(self, on_waiting: Callable[[str], None], on_grown: Callable[[], None]) -> None:
+    def wait(self, on_waiting: OnWaiting, on_grown: Callable[[], None]) -> None:
         """Wait until a script is attached and the model has weights. `on_waiting` is called
         regularly, with the reason. `on_grown` is called if the script brings more layers."""
         model = self._model
@@ -95,9 +98,8 @@ class AttachedScript:
             # `on_waiting`, during which another script may attach and begin its own.
             model.growth = None
             refusal = server.refusal
-            on_waiting(
-                f"{NO_SCRIPT}; the last one was refused: {refusal}" if refusal else NO_SCRIPT
-            )
+            reason = f"{NO_SCRIPT}; the last one was refused: {refusal}" if refusal else NO_SCRIPT
+            on_waiting(reason, server.refusal_code)
 
         # While the model grows, `model.growth` has its new, larger memory. A script sends "ready"
         # when it has written its weights, to that memory or to a model that had none.
@@ -166,8 +168,8 @@ class AttachedScript:
         self.max_partners = needs.max_partners(weights, costs, room)
         if has_begun:  # it continues from a checkpoint
             return ""
-        if reason := needs.why_no_room(weights, costs, room):
-            raise LearnerError("script", reason)
+        if (lack := needs.why_no_room(weights, costs, room)) is not None:
+            raise LearnerError("script", lack.message, lack.reason_code)
         may_stream = "fragment" in welcome.segment_names
         return needs.describe_needs(weights, costs, room, may_stream=may_stream)
 

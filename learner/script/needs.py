@@ -15,11 +15,12 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-from gossipd.messages import NO_MESSAGE, Message
+from gossipd.messages import Message
 from gossipd.quantities import data_size
 from gossipd.script.correction.correctable import MAX_FREE_HOST_FRACTION
 from gossipd.script.transport.segments import BYTES_PER_VALUE
 from gossipd.system import machine
+from learner.job import reasons
 from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 
@@ -104,32 +105,44 @@ def _free_disk(folder: Path) -> float:
     return math.inf
 
 
-def why_no_room(weights: int, costs: Costs, room: Room) -> Message:
-    """Say why a model of so many exchanged weights cannot be trained; NO_MESSAGE if it may fit."""
+@dataclass(frozen=True, slots=True)
+class Lack:
+    """What a model lacks: in words for the owner, and as a code for the other members."""
+
+    message: Message
+    reason_code: str
+
+
+def why_no_room(weights: int, costs: Costs, room: Room) -> Lack | None:
+    """Say why a model of so many exchanged weights cannot be trained; None if it may fit."""
     learner_bytes = costs.least_in_learner * weights
     least_bytes = learner_bytes + (BYTES_PER_VALUE * weights if costs.has_script else 0)
     model_bytes = min(BYTES_PER_VALUE, costs.checkpoint) * weights
+    code = reasons.NO_SCRIPT if costs.has_script else reasons.FAILED
     subject = f"the model's {weights:,} weights need at least"
     if least_bytes > room.machine_memory:
-        return Message(
+        message = Message(
             f"{subject} {data_size(least_bytes)} {costs.of_memory}, and"
             f" this machine has {data_size(room.machine_memory)}.",
             LESS_MEMORY,
         )
+        return Lack(message, reasons.reason(code, reasons.MEMORY))
     if learner_bytes > room.allowed_memory:
-        return Message(
+        message = Message(
             f"{subject} {data_size(learner_bytes)} of memory in the daemon, whose container or"
             f" service allows {data_size(room.allowed_memory)}.",
             "Raise that limit, freeze layers, or train adapters (LoRA)",
         )
+        return Lack(message, reasons.reason(code, reasons.MEMORY))
     if model_bytes > room.free_disk and costs is not UNTRAINED:  # a score needs no checkpoint
-        return Message(
+        message = Message(
             f"{subject} {data_size(model_bytes)} of disk for one checkpoint, and about"
             f" {data_size(costs.disk * weights)} for the run. The daemon's data directory has"
             f" {data_size(room.free_disk)} free.",
             MORE_DISK,
         )
-    return NO_MESSAGE
+        return Lack(message, reasons.reason(code, reasons.DISK))
+    return None
 
 
 def is_short(weights: int, costs: Costs, room: Room) -> bool:

@@ -25,6 +25,7 @@ from gossipd.script.protocol import ChannelClosed, JsonChannel, Message
 from gossipd.script.transport.handshake import Hello, Welcome
 from gossipd.system import channels, local_connections
 from learner.errors import LearnerError
+from learner.job import reasons
 from learner.script.greeting import read_hello
 
 WAIT_S = 0.1
@@ -58,6 +59,8 @@ class ScriptServer:
         """
         self.refusal = ""
         """Why the last script was refused, '' if it was not."""
+        self.refusal_code = ""
+        """The same for the other members (`reasons.REFUSALS`), or ''."""
         self.steps = 0
         """The steps that the script has done in its turn."""
         self._run = run
@@ -98,7 +101,8 @@ class ScriptServer:
             channel.close()
         except LearnerError as error:
             self.refusal = str(error)
-            _refuse(channel, str(error))
+            self.refusal_code = error.reason_code
+            _refuse(channel, str(error), lacks_room=error.reason_code in reasons.REFUSALS)
 
     def _answer(self, channel: JsonChannel, hello: Hello) -> None:
         """Welcome a script, refuse it, or give it a finished run's model. Raises LearnerError."""
@@ -115,6 +119,7 @@ class ScriptServer:
 
     def _welcome(self, channel: JsonChannel, hello: Hello) -> None:
         welcome, segments = self._greet(hello)
+        self.refusal_code = ""
         try:
             channel.send("welcome", segments=segments, **welcome.to_message())
         except OSError as error:
@@ -214,7 +219,7 @@ class ScriptServer:
             os.close(descriptor)
 
 
-def _refuse(channel: JsonChannel, reason: str) -> None:
+def _refuse(channel: JsonChannel, reason: str, *, lacks_room: bool = False) -> None:
     with contextlib.suppress(ChannelClosed):
-        channel.send("refuse", reason=reason)
+        channel.send("refuse", reason=reason, lacks_room=lacks_room)
     channel.close()

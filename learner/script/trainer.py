@@ -48,7 +48,7 @@ from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.protocol.scripts import ScriptTold
 from learner.script.answers import evaluation_of, finite_metrics
-from learner.script.attachment import NOT_FINITE, AttachedScript
+from learner.script.attachment import NOT_FINITE, AttachedScript, OnWaiting
 from learner.script.by_clock import Scaling, TurnClock
 from learner.script.greeting import script_mu
 from learner.script.legs import Legs
@@ -98,7 +98,7 @@ class ScriptTrainer:
         path: Path,
         run: Path,
         known: Layout | None,
-        wait: Callable[[str], None],
+        wait: OnWaiting,
         earlier: EarlierRuns = (),
     ) -> None:
         """Listen for scripts at the socket `path`. Raises LearnerError.
@@ -175,7 +175,7 @@ class ScriptTrainer:
 
     # The script.
 
-    def wait_for_script(self, wait: Callable[[str], None]) -> None:
+    def wait_for_script(self, wait: OnWaiting) -> None:
         self._script.wait(wait, on_grown=self._reset_guard)
 
     def has_script(self) -> bool:

@@ -3,7 +3,8 @@
 The usual memory is the peak that was measured on the CPU with one partner, for a network of 25
 million weights. In bytes a weight, it is 19 with `consensus`; 31, 39 and 51 with `dpsgd` and plain
 SGD, momentum and Adam; 53 and 64 with `scaffold`; 62 with `gt`; and 78 with `gtadam`. A batch's
-activations are not counted.
+activations are not counted. The messages are in memory that the daemon and the learner share, and
+count once. A sum over the processes, as from `top`, counts them twice.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from pathlib import Path
 
 from torch import nn
 
+from gossipd.messages import ASK_OPERATOR, Remedy
 from gossipd.script.transport.segments import BYTES_PER_VALUE
 from learner.errors import LearnerError
 from learner.job.algorithms import SCAFFOLD
@@ -32,6 +34,8 @@ TRACKING_BYTES = 30
 SCAFFOLD_SAVED_BYTES = 6
 TRACKING_SAVED_BYTES = 8
 
+TRY_AGAIN = Remedy("then type: gossipctl train start", page=f"then {ASK_OPERATOR} to start again")
+
 
 @dataclass(frozen=True, slots=True)
 class Statement:
@@ -49,8 +53,9 @@ def check_room(job: Job, model: nn.Module, layout: Layout, folder: Path) -> Stat
         return Statement()
     costs = costs_of(job, model, layout)
     room = Room.at(folder)
-    if reason := needs.why_no_room(weights, costs, room):
-        raise LearnerError("job", reason.prefixed("this job's model cannot be trained here: "))
+    if (lack := needs.why_no_room(weights, costs, room)) is not None:
+        message = lack.message.prefixed("this job's model cannot be trained here: ")
+        raise LearnerError("job", message.with_remedies(TRY_AGAIN), lack.reason_code)
     # The module is part of the needs, and has its memory already.
     room = replace(room, free_memory=room.free_memory + _host_bytes(model))
     text = needs.describe_needs(weights, costs, room, may_stream=False)

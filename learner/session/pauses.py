@@ -43,9 +43,9 @@ class Pauses:
         """Pause now, and tell the daemon for how many records the features are computed."""
         self._pause(Working(0, done, total, left_s=left_s))
 
-    def wait_for_script(self, reason: str) -> None:
+    def wait_for_script(self, reason: str, refusal: str) -> None:
         """Pause now, and tell the daemon why the learner waits for the training script."""
-        self._pause(Working(0, 0, 0, reason))
+        self._pause(Working(0, 0, 0, reason, refusal=refusal))
 
     def _pause(self, working: Working) -> None:
         self.is_paused = True

@@ -34,7 +34,7 @@ def test_each_step_has_one_correction_and_is_in_one_mean(training, folder, delay
     job = job_from_table(table, source="test")
     script = training(train)
     path = folder / "control.script"
-    trainer = ScriptTrainer(job, part=0, path=path, run=folder, known=None, wait=lambda _: None)
+    trainer = ScriptTrainer(job, part=0, path=path, run=folder, known=None, wait=lambda *_: None)
     means = []
     with contextlib.closing(trainer):
         buffers = trainer.correction_buffers()

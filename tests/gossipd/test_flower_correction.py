@@ -121,7 +121,7 @@ def test_the_learner_gets_the_mean_gradient_and_corrects_the_next_fit(training, 
     job = job_from_table(table, source="test")
     script = training(train)
     path = folder / "control.script"
-    trainer = ScriptTrainer(job, part=0, path=path, run=folder, known=None, wait=lambda _: None)
+    trainer = ScriptTrainer(job, part=0, path=path, run=folder, known=None, wait=lambda *_: None)
     with contextlib.closing(trainer):
         buffers = trainer.correction_buffers()
         buffers.gradient[0, :2] = 0.5

@@ -1,8 +1,10 @@
 """What a learner does for a large model. Here, every model counts as large."""
 
+import io
 import math
 import re
 import sys
+import threading
 from array import array
 from dataclasses import replace
 
@@ -11,6 +13,7 @@ from torch import nn
 
 import gossipd
 from gossipd.script.protocol import Refused
+from gossipd.script.runs.connecting import _attachment_from
 from gossipd.script.transport.handshake import Hello
 from gossipd.system import scratch
 from learner.errors import LearnerError
@@ -25,6 +28,7 @@ from learner.script import needs
 from learner.script.finished_runs import load_finished_run
 from learner.script.needs import AVERAGED, CORRECTED, UNTRAINED, Room, describe_needs, why_no_room
 from learner.script.shared_model import layout_of
+from learner.session.pauses import Pauses
 from tests.gossipd.test_background_files import train
 from tests.gossipd.test_streamed_turns import JOB, ask, exchange, final_model
 
@@ -119,7 +123,10 @@ def test_a_fetched_model_returns_to_the_learner_through_a_file(
     ],
 )
 def test_only_what_cannot_fit_is_refused(room, costs, words):
-    assert re.search(words, str(why_no_room(BILLION, costs, replace(AMPLE, **room))))
+    lack = why_no_room(BILLION, costs, replace(AMPLE, **room))
+    assert re.search(words, str(lack.message) if lack else "")
+    code = "no-script:disk" if "free_disk" in room else "no-script:memory"
+    assert lack is None or lack.reason_code == code
 
 
 def test_a_model_is_scored_although_the_disk_is_full():
@@ -152,9 +159,18 @@ def test_a_refused_script_keeps_its_model_and_may_come_again(learner, training, 
     model = nn.Linear(30, 1, bias=False)
     first_weights = model.weight.detach().clone()[0]
 
+    was_reported = threading.Event()
+
+    def on_waiting(pauses, reason, refusal):
+        if refusal == "no-script:disk":
+            was_reported.set()
+
+    monkeypatch.setattr(Pauses, "wait_for_script", on_waiting)
+
     def attach_twice():
         with pytest.raises(Refused, match="model's 30 weights need at least 120 B of disk"):
             gossipd.attach(model)
+        assert was_reported.wait(30)
         gossipd.attach(model)
 
     script = training(attach_twice)
@@ -163,6 +179,14 @@ def test_a_refused_script_keeps_its_model_and_may_come_again(learner, training, 
     learner.finish()
     script.ended()
     assert capfd.readouterr().err.count("this run needs about") == 1
+
+
+def test_a_script_without_room_ends_with_one_line():
+    reply = {"kind": "refuse", "reason": "no room", "lacks_room": True}
+    with pytest.raises(SystemExit) as ending:
+        _attachment_from(reply, io.BytesIO(), None, processes=1)
+    assert isinstance(ending.value, Refused)
+    assert ending.value.code == "gossipd: no room"
 
 
 def test_the_room_is_measured_before_the_runs_folder_exists(tmp_path):

@@ -118,12 +118,12 @@ class ScriptProcess:
         """Whether a script that this daemon has started is running."""
         return not self._ended.is_set()
 
-    def while_missing(self, reason: str) -> Activity:
+    def while_missing(self, reason: str, refusal: str) -> Activity:
         """Return what the status shows while the learner waits for a script, with advice for the
-        owner.
+        owner. `refusal` is the reason code if the last script did not fit, and '' otherwise.
         """
         if self._problem:
-            return Activity(State.FAILED, self._problem, reason_code=self._problem_code)
+            return Activity(State.FAILED, self._problem, reason_code=self._problem_code or refusal)
         if self._has_command() or self.gives_way():
             return Activity(State.NO_SCRIPT, self._crash or "the training script is starting")
         folder = str(self._config.data_dir)
@@ -135,7 +135,7 @@ class ScriptProcess:
             f"unless one is still loading, start yours: {hint} (gossipd manual scripts)",
             page="unless one is still loading, start yours",
         )
-        return Activity(State.NO_SCRIPT, Message(reason, remedy))
+        return Activity(State.NO_SCRIPT, Message(reason, remedy), reason_code=refusal)
 
     def retry(self) -> None:
         """Allow the script to start again, even if it has ended by itself or has failed."""

@@ -41,7 +41,7 @@ from learner.job import reasons
 POLL_S = 1.0  # no event says that another script has left its learner
 END_S = 60.0  # how long a run may take to end after its script
 GIVE_UP_S = 600.0
-FAILURES = (reasons.FAILED, reasons.NO_PACKAGE, reasons.NO_OFFER)
+FAILURES = (reasons.FAILED, reasons.NO_PACKAGE, reasons.NO_OFFER, *reasons.REFUSALS)
 OTHER_SCRIPT = "another script runs at this peer"
 NOT_ATTACHED = "its script has ended without calling gossipd.attach"
 LEFT_EARLY = "its script has ended before its run"

@@ -263,7 +263,7 @@ class Launcher:
         stage.change(activity)
 
     async def _show_missing_script(self, stage: Scope, working: Working) -> None:
-        stage.change(self._script.while_missing(working.no_script))
+        stage.change(self._script.while_missing(working.no_script, working.refusal))
 
 
 def _show_delay(stage: Scope, reason: str) -> None:

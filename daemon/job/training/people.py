@@ -100,7 +100,8 @@ class PeopleWait:
             code = progress.status.reason_code or reasons.FAILED
             self._own_fault = Status(State.FAILED, progress.reason, code, gives_way=True)
         elif progress.state is State.NO_SCRIPT and not self._starts_script:
-            self._own_fault = _status_without_place(progress.reason, reasons.NO_SCRIPT)
+            code = progress.status.reason_code or reasons.NO_SCRIPT
+            self._own_fault = _status_without_place(progress.reason, code)
 
     def _why_waiting(self, job: Job) -> Status | None:
         local = self._local

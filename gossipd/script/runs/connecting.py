@@ -21,6 +21,7 @@ from gossipd.script.protocol import (
     Message,
     NotRunning,
     Refused,
+    wrong_flag,
 )
 from gossipd.script.runs.asking import record_code
 from gossipd.script.runs.attached_runs import append_run
@@ -120,7 +121,8 @@ def _attachment_from(
     """Read the learner's reply to a hello, and map the shared memory. Raises Refused."""
     if reply["kind"] == "refuse":
         channel.close()
-        raise Refused(reply["reason"])
+        # A lack of memory or disk space is no mistake of the script, so it gets no traceback.
+        raise wrong_flag(reply["reason"]) if reply.get("lacks_room") else Refused(reply["reason"])
     try:
         welcome = Welcome.from_message(reply)
     except TooOld:

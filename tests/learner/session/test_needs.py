@@ -60,6 +60,8 @@ def test_what_cannot_fit_is_refused(configured_with, room, words):
     reply = configured_with(**room)
     assert (type(reply), reply.kind) == (messages.Failed, "job")
     assert words in str(reply.message)
+    assert reply.reason_code == ("failed:disk" if "free_disk" in room else "failed:memory")
+    assert str(reply.message).endswith("then type: gossipctl train start")
 
 
 def test_a_run_that_has_begun_goes_on_with_a_full_disk(configured_with):
