@@ -38,10 +38,10 @@ from daemon.job_commands import with_job
 from daemon.node import Node
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd.system import shell
-from learner.job.reasons import NO_BASE, NO_OFFER, TIME_SLICE
+from learner.job.reasons import NO_BASE, NO_OFFER, REFUSALS, TIME_SLICE
 
 # The subjects of the doctor's findings that are shown as the headline even while training goes on.
-SERIOUS = ("data", "clock", "disk", "database", "certificate", "versions", "other jobs", "base")
+SERIOUS = ("data", "clock", "database", "certificate", "versions", "other jobs", "base")
 ONCE = "This is done once. After a pause, a stop or a crash it goes on where it was."
 DOWNLOAD_RESUMES = (
     "Training starts when it is here. After a cut or a restart, the download goes on."
@@ -137,17 +137,22 @@ def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     # With these, this peer cannot work at all.
     if urgent := exclusion(node) or duplicate(node) or failing_learner(progress):
         return urgent.message
+    # A finished run needs no further room, and a refusal says exactly what is lacking.
+    needs_room = not (progress.state.is_finished or progress.status.reason_code in REFUSALS)
+    subjects = (*SERIOUS, "disk") if needs_room else SERIOUS
     serious = [
         finding
         for finding in examine(node, job)
-        if finding.state == "problem" and finding.subject in SERIOUS
+        if finding.state == "problem" and finding.subject in subjects
     ]
     for finding in serious:
         if finding.subject != "versions":
             return finding.message.prefixed(f"{finding.subject}: ")
     if progress.checkpoint.error:
         error = progress.checkpoint.error.prefixed("The model cannot be saved: ")
-        return Message(str(error), "Training goes on; free some space.", page=error.page)
+        goes_on = progress.state.is_under_way
+        advice = "Training goes on; free some space." if goes_on else "Free some space."
+        return Message(str(error), advice, page=error.page)
     if progress.state.is_active and (lost := lost_relays(node)):
         return lost
     # Only findings about versions can be left in `serious`. A member with an old version may stay

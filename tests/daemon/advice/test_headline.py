@@ -98,6 +98,23 @@ async def test_a_problem_of_this_peer_comes_first(peers, job, monkeypatch):
         assert said(a)[1].startswith("Disk: ")
 
 
+async def test_a_finished_run_asks_for_disk_space_only_if_its_model_is_not_saved(
+    peers, small_job, monkeypatch
+):
+    monkeypatch.setattr(machine_checks, "FREE_BYTES", 10**18)
+    async with peers() as start:
+        a = await start("a", job=small_job)
+        await a.until_state("training")
+        assert said(a)[1].startswith("Disk: ")
+        await a.until_state("finished")
+        assert said(a)[1].startswith("Training is finished")
+        a.progress.checkpoint.error = Message("there is no space left")
+        assert said(a)[1:] == (
+            "The model cannot be saved: there is no space left.",
+            "Free some space.",
+        )
+
+
 async def test_absences_outlive_the_daemon_but_not_a_return(peers):
     async with peers() as start:
         a, bob = await start("a"), await start("bob")

@@ -3,12 +3,18 @@
 import dataclasses
 
 import pytest
+import trio
 
+from daemon.advice import machine_checks
+from daemon.advice.headline import headline
 from daemon.advice.job_checks import left_out, training
+from daemon.job.processes.learner_process import LearnerFailed
 from learner.job import reasons
 from learner.job.reading import job_from_table
 from learner.job.settings import Partition
+from learner.protocol.messages import Configure, Working
 from overlay.identity.ids import id_of_key
+from tests.daemon.test_scripts import script_job
 from tests.daemon.test_session import gossip, linked
 from tests.daemon.test_session import training as trained
 
@@ -93,6 +99,51 @@ async def test_reasons_of_shared_data(peers, small_job, changes, code):
         name = other.config.node.name
         assert left_out(one.job)[0].found == f"{name} does not train: {reasons.TEXTS[code]}"
         assert training(other.job).state == "problem"
+
+
+async def test_the_leader_reads_that_a_script_was_refused(peers):
+    refusals = {"first": "", "peer": "no-script:disk"}
+
+    def without_script(owner):
+        async def call(command, answer, payload=(), between=None):
+            while True:
+                await between(Working(0, 0, 0, "none", refusal=refusals[owner.config.node.name]))
+                await trio.sleep(1)
+
+        owner.on_started = lambda learner: setattr(learner, "call", call)
+
+    async with peers() as start:
+        first, peer = [await start(name, prepare=without_script) for name in refusals]
+        await linked(first, peer)
+        await first.job.spreader.submit(script_job())
+        await first.until(lambda: peer.id in first.job.left_out.members())
+        await trio.sleep(2)
+        assert first.job.left_out.members()[peer.id] == (
+            "its training script was refused there, for a lack of disk space"
+        )
+        assert peer.id in first.local.members.left_out - first.local.members.expected
+        refusals["peer"] = ""
+        usual = reasons.TEXTS[reasons.NO_SCRIPT]
+        await first.until(lambda: first.job.left_out.members()[peer.id] == usual)
+
+
+@pytest.mark.parametrize("code", reasons.REFUSALS)
+def test_a_release_that_knows_no_refusals_shows_a_true_text(code, monkeypatch):
+    monkeypatch.setattr(reasons, "REFUSALS", {})
+    assert reasons.text_of(code, ()) in map(reasons.TEXTS.get, (reasons.NO_SCRIPT, reasons.FAILED))
+
+
+async def test_the_leader_reads_that_a_model_does_not_fit(peers, small_job, monkeypatch):
+    monkeypatch.setattr(machine_checks, "FREE_BYTES", 10**18)
+    async with peers() as start:
+        first, peer = await start("first"), await start("peer")
+        peer.faults[Configure] = LearnerFailed("job", "it needs 9 GB of disk", "failed:disk")
+        await linked(first, peer)
+        await first.job.spreader.submit(trained(small_job, rounds=100_000))
+        await first.until(lambda: left_out(first.job))
+        text = "the model was refused there, for a lack of disk space"
+        assert first.job.left_out.members() == {peer.id: text}
+        assert headline(peer.node, peer.job).advice == "It needs 9 GB of disk."
 
 
 async def test_only_the_author_of_a_job_is_told_who_is_slow(peers, small_job):
