@@ -165,8 +165,10 @@ class AttachedScript:
         welcome = make_welcome(job, hello, part=self._part, needs_weights=True)
         costs = needs.costs_of(job, corrects_gradients=welcome.corrects_gradients)
         room = needs.Room.at(self._run)
+        if has_begun:  # its checkpoint is part of the needs, and is loaded already
+            room = replace(room, free_memory=room.free_memory + int(costs.checkpoint * weights))
         self.max_partners = needs.max_partners(weights, costs, room)
-        if has_begun:  # it continues from a checkpoint
+        if has_begun:
             return ""
         if (lack := needs.why_no_room(weights, costs, room)) is not None:
             raise LearnerError("script", lack.message, lack.reason_code)
