@@ -55,6 +55,7 @@ class MemberState:
     witness: Witness = Witness()
     latency_s: float | None = None  # as in `learner.slices.history.Report`
     max_partners: int | None = None  # likewise
+    training: int = 0  # in its model before the turn (`learner.slices.training`)
 
     def copy_of(self, member: str) -> str:
         """Name the kept copy of a member's weights. The reference stands in for a missing one."""

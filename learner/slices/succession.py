@@ -116,8 +116,12 @@ def first_head(
     rounds_left = terms.job.training.rounds - states[me].round
     members = sorted(states)
     plan, _ = _plan(terms, members, reducers, rates, report, turn, rounds_left=rounds_left)
+    # A streamed entry has one fragment. So if the history begins with the model of a founder that
+    # is behind, another's lead would be only in its script for a turn, and a restart would lose it.
+    are_level = len({state.training for state in states.values()}) == 1
     stream = None
-    if plan.fragments > 1 and rounds_left:  # the turn's steps are done, as if by the last leg
+    if plan.fragments > 1 and rounds_left and are_level:
+        # The turn's steps are done, as if by the last leg.
         stream = Stream(plan.fragments, plan.fragments, drains=False, position=plan.fragments - 1)
     bits = dict(zip(members, plan.bits, strict=False))
     head = _head(terms, round, turn, stream, dict.fromkeys(members, 0), bits, reducers, rates)

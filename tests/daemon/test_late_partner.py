@@ -58,16 +58,19 @@ async def test_the_first_partner_downloads_once_while_the_owner_trains_on(peers)
 async def test_a_streamed_run_begins_with_the_model_that_the_first_partner_has_fetched(
     peers, sections
 ):
+    download_s = 2 * DOWNLOAD_S  # far longer than the probes of a new line
     network = test_streaming.Network(
-        lines_of("ab", DOWNLOAD_S), rounds=24, training=ALONE, **sections
+        lines_of("ab", download_s), rounds=32, training=ALONE, **sections
     )
     first = network.owners[0]
     async with peers() as start:
         await join_late(start, network)
         await end(network.owners)
         assert downloads(network) == ["model"]
-        assert first_exchange(first)["wait_s"] < DOWNLOAD_S
-        assert test_streaming.streams(first) == [row["round"] for row in first.rows if row["mixed"]]
+        assert first_exchange(first)["wait_s"] < download_s
+        # The first exchange has all fragments, so the joint model gets the owner's lead at once.
+        _, *later = (row["round"] for row in first.rows if row["mixed"])
+        assert test_streaming.streams(first) == later
         scripts = network.final_scripts()
         assert scripts[0].model.shared().equal(scripts[1].model.shared())
         assert scripts[0].accuracy() > test_streaming.GOOD_ACCURACY / 2  # with half of the classes

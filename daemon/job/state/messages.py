@@ -325,6 +325,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     - `wants_whole`: whether one of the sender's partners has blocked another.
     - `latency_s`: what an exchange would take without any bytes; None if the sender cannot stream.
     - `max_partners`: how many partners' whole models fit into the sender's memory; None for any.
+    - `training`: as in `TrainState`, before the sender's turn.
     """
 
     run: str
@@ -349,6 +350,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     wants_whole: bool = False
     latency_s: Annotated[Seconds | None, since(STREAMING_SINCE)] = None
     max_partners: Annotated[Count | None, since(STREAMING_SINCE)] = None
+    training: Annotated[Count, since(TRAINING_SINCE)] = 0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)

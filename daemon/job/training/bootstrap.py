@@ -324,6 +324,8 @@ class Bootstrapper:
                 reason = f"fetching the model from {self._local.names_of(donors)}{progress}"
                 status.change(Activity(State.BOOTSTRAPPING, reason))
 
+        view = self._local.view
+        counts_before = {peer: view.training(peer) for peer in donors}
         models = await ModelDownloads(
             self._local.overlay,
             donors,
@@ -342,7 +344,11 @@ class Bootstrapper:
         newest_round = self._highest_credible(donation.round for donation in models.values())
         if self._is_all_or_nothing and newest_round < self._local.progress.position.round:
             return None  # the donor has gone back to a checkpoint since it told its round
-        view = self._local.view
+        # A donor may have trained on during the download. Its model lacks that training.
+        counts = [
+            counts_before[peer] if view.round_of(peer) > donation.round else view.training(peer)
+            for peer, donation in models.items()
+        ]
         weights = tuple(donation.weight(view.earlier(peer)) for peer, donation in models.items())
         earlier_rounds = self._highest_credible(map(view.earlier, models))
         payload: list[Payload] = [donation.model for donation in models.values()]
@@ -353,7 +359,7 @@ class Bootstrapper:
             earlier=earlier_rounds,
             fragment=fragment,
             is_last=is_last,
-            training=self._training_of(models, round=newest_round),
+            training=self._training_of(counts, round=newest_round),
         )
         try:
             reply, _ = await self._learner.call(command, Bootstrapped, payload)
@@ -364,10 +370,10 @@ class Bootstrapper:
             self._on_fetched(tuple(models), models[min(models)].model)
         return tuple(models), command, reply
 
-    def _training_of(self, donors: Iterable[str], *, round: int) -> int:
+    def _training_of(self, counts: Iterable[int], *, round: int) -> int:
         """Return the count of the donors' average. An older release tells none. Its model has at
         least one owner's rounds, and continues this peer's."""
-        told = self._highest_credible(map(self._local.view.training, donors))
+        told = self._highest_credible(counts)
         at_least = max(round, self._local.progress.position.training)
         return training.possible(told or at_least, round=round)
 

@@ -66,6 +66,16 @@ def after(entry, state="next"):
     return next_head(TERMS, entry, state=state)
 
 
+@pytest.mark.parametrize("me", "ab")
+@pytest.mark.parametrize("lead", [0, 1])
+def test_a_first_entry_is_streamed_only_if_no_founder_has_a_lead(me, lead):
+    states = states_of("ab", latency_s=0.0, training=5)
+    states["a"] = dataclasses.replace(states["a"], training=5 + lead)
+    head = first_head(TERMS, states, me=me, turn=Turn(), training=states[me].training)
+    assert head.is_open
+    assert (head.stream is None) == bool(lead)
+
+
 def test_a_report_without_streaming_has_only_the_fields_of_protocol_25():
     short_of_memory = Report(latency_s=0.0, max_partners=0)
     assert joined([short_of_memory, Report(latency_s=0.0)]).max_partners == 0

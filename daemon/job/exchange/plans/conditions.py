@@ -99,6 +99,7 @@ class ConditionsExchange:
             wants_whole=self._partners.is_any_blocked(),
             latency_s=self._sliced.latency_s(),
             max_partners=self._times.max_partners,
+            training=self._local.progress.position.training,
         )
         self._informed.clear()
         self.send(overlay.links)

@@ -118,6 +118,7 @@ def state_in(note: Conditions, members: Collection[str]) -> MemberState:
         Witness(note.max_s, note.min_rate),
         note.latency_s,
         note.max_partners,
+        note.training,
     )
 
 
