@@ -113,7 +113,7 @@ class Owner(ScriptTrainer):
                 path=folder / "control.script",
                 run=folder,
                 known=None,
-                wait=lambda reason: check_running(process, number),
+                wait=lambda reason, refusal: check_running(process, number),
             )
         except BaseException:
             # The base class may have failed before or after it opened its socket.
