@@ -65,8 +65,9 @@ class Finished:
 class Rest:
     """Free what only further rounds would need. Answered by Rested.
 
-    The last checkpoint must have the current state. A learner that trains on starts from there. So
-    SaveCheckpoint leaves that checkpoint as it is, until the model is replaced.
+    It does nothing unless the last checkpoint has the current state, because a learner that trains
+    on starts from there. Afterwards, SaveCheckpoint leaves that checkpoint as it is, until the
+    model is replaced.
     """
 
 

@@ -57,7 +57,7 @@ from learner.script.outliers import TurnGuard
 from learner.script.shared_model import stored_layout
 from learner.script.trainer import ScriptTrainer
 from learner.session import candidates, needs
-from learner.session.background_files import BackgroundFiles, Changes
+from learner.session.background_files import READS, BackgroundFiles, Changes
 from learner.session.figures import why_not_chosen
 from learner.session.files import ModelFiles
 from learner.session.held_out import RunData
@@ -208,6 +208,8 @@ class Session:
         if isinstance(command, messages.CheckFile):  # it comes often, and uses no model
             return nullcontext()
         self._background.before(command, self._layout)
+        if not isinstance(command, (*READS, messages.Rest)):
+            self._model.saved_in = None
         return self._exchange.serving(command)
 
     def _model_changes(self) -> Changes:
@@ -460,7 +462,9 @@ class Session:
         return merged, NO_PAYLOAD
 
     def rest(self, command: messages.Rest, payload: Received) -> Answer:
-        """Free the training state, which is in the final checkpoint, and the rounds' buffers."""
+        """Free the training state, if a checkpoint has it, and the rounds' buffers."""
+        if not self._files.is_state_saved():
+            return messages.Rested(), NO_PAYLOAD
         self._model.is_resting = True
         # With secure aggregation, a member that has missed the end may still fetch that state.
         if self._gossip is not None:

@@ -162,9 +162,16 @@ class ModelFiles:
             in_use=self._background.temporary_paths,
         )
         pending = self._background.write(file, in_background=in_background)
+        model.saved_in = file.path
         seconds = time.perf_counter() - started
         figures = model.figures(evaluation)
         return messages.CheckpointSaved(str(file.path), model.round, seconds, figures, pending)
+
+    def is_state_saved(self) -> bool:
+        """Whether a complete checkpoint has the present state. One that is pending may fail, and
+        does not count."""
+        path = self._model.saved_in
+        return path is not None and path.exists()
 
     def resume(self, earlier: tuple[tuple[str, str, bool], ...]) -> str:
         """Continue from this run's newest checkpoint, and return ''.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from contextlib import AbstractContextManager
+from pathlib import Path
 
 from torch import Tensor
 
@@ -46,6 +47,8 @@ class LocalModel:
         self.round = 0
         self.earlier_rounds = 0  # the rounds that trained the model in earlier runs
         self.awaits_finish = False  # whether the algorithm's `finish` hook is still to be called
+        # The checkpoint that was begun with the present state; None if that may have changed since.
+        self.saved_in: Path | None = None
         self.is_resting = False  # whether the last checkpoint is final (`messages.Rest`)
         self.scoring = scoring_of(job, data)  # computes the task's metrics from predictions
         # The last evaluation's scores. The next one reuses their metrics of the constant answer.
