@@ -33,6 +33,7 @@ from gossipd.system import shell
 from learner.job.reading import job_from_json
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
+from learner.metadata.final_weights import newest_intact
 from learner.programs import ProgramFailed
 from learner.questions import Answer, Question, SavedModel, ScriptFolder
 from learner.sandbox.confinement import Reach, code_refusal
@@ -90,8 +91,10 @@ class StoredRuns:
             await self.named(run)  # raises without checkpoints
 
     async def newest(self, run: str) -> Path:
-        """The newest checkpoint of a run. Raises RpcError (unknown_run)."""
-        return _require_checkpoint(await self.named(run))
+        """The newest checkpoint of a run with intact weights. Raises RpcError (unknown_run)."""
+        saved = await self.named(run)
+        intact = await trio.to_thread.run_sync(newest_intact, saved.folder)
+        return _require_checkpoint(replace(saved, newest=intact))
 
     async def job(self, run: str) -> Job:
         """The job of a run. Raises RpcError (unknown_run)."""

@@ -11,7 +11,6 @@ import hashlib
 import json
 import os
 import zlib
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -24,13 +23,11 @@ from learner.metadata.checkpoint_metadata import (
     PREFIX_BYTES,
     NoCheckpoint,
 )
-from learner.metadata.final_weights import WEIGHTS_KEY
+from learner.metadata.final_weights import METADATA, WEIGHTS_KEY, pieces
 
 MODEL_ONLY = "model_only"  # a key in the file's metadata, which marks a shrunk checkpoint
-METADATA = "__metadata__"  # the header's entry for the metadata; no tensor can have this name
 # Name prefixes of the tensors of the algorithm, of the optimizer, and of an unfinished round.
 TRAINING_STATE = ("memory.", "optimizer.", "ahead.", "correction.")
-PIECE_BYTES = 1 << 20
 ALIGNMENT_BYTES = 8
 
 
@@ -70,7 +67,7 @@ def copy_with_weights(path: Path, target: Path, weights: Path) -> None:
         crc = 0
         digest = hashlib.sha256()
         with weights.open("rb") as file:
-            for piece in _pieces(file, end - begin):
+            for piece in pieces(file, end - begin):
                 crc = zlib.crc32(piece, crc)
                 digest.update(piece)
         if digest.hexdigest() != weights.name:
@@ -135,13 +132,7 @@ def _copy(source: Path, target: BinaryIO, *, offset: int, size_bytes: int) -> in
     crc = 0
     with source.open("rb") as file:
         file.seek(offset)
-        for piece in _pieces(file, size_bytes):
+        for piece in pieces(file, size_bytes):
             crc = zlib.crc32(piece, crc)
             target.write(piece)
     return crc
-
-
-def _pieces(file: BinaryIO, size_bytes: int) -> Iterator[bytes]:
-    while size_bytes > 0 and (piece := file.read(min(size_bytes, PIECE_BYTES))):
-        size_bytes -= len(piece)
-        yield piece

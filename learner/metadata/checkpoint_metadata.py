@@ -102,6 +102,11 @@ def checkpoint_files(directory: Path) -> list[Path]:
     return sorted((f for f in directory.iterdir() if _NAME.fullmatch(f.name)), key=number)[::-1]
 
 
+def file_name(sequence_number: int) -> str:
+    """Return the name of the checkpoint with this `number`."""
+    return f"checkpoint-{sequence_number:08d}.safetensors"
+
+
 def number(path: Path) -> int:
     """Return the sequence number in a checkpoint's file name. It always grows, whereas the round
     can decrease when the job changes.

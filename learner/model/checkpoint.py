@@ -28,7 +28,7 @@ from torch import Tensor, nn
 from gossipd.inputs.metadata_keys import METADATA
 from gossipd.messages import Message, Remedy
 from gossipd.system.files import MAPPING_HOLDS_FILE
-from learner.metadata import checkpoint_contents
+from learner.metadata import final_weights
 from learner.metadata.checkpoint_contents import MODEL_ONLY
 from learner.metadata.checkpoint_metadata import (
     CHECKSUMS,
@@ -36,6 +36,7 @@ from learner.metadata.checkpoint_metadata import (
     PREFIX_BYTES,
     CheckpointMetadata,
     checkpoint_files,
+    file_name,
     number,
     parse_checkpoint_metadata,
 )
@@ -73,7 +74,7 @@ class NewCheckpoint(NewFile):
         self._in_use = in_use
         self._folder = directory
         with self._explaining_errors():
-            path = directory / f"checkpoint-{_newest_number(directory) + 1:08d}.safetensors"
+            path = directory / file_name(_newest_number(directory) + 1)
         longest_metadata = self._metadata_with(dict.fromkeys(self._forms, MAX_CRC))
         super().__init__(path, checkpoint.tensors, longest_metadata)
 
@@ -204,7 +205,7 @@ def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
         tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118 (no dict)
     if CHECKSUMS in metadata:
         forms = {name: _form(tensor) for name, tensor in tensors.items()}
-        crcs = {name: zlib.crc32(_bytes(tensor)) for name, tensor in tensors.items()}
+        crcs = {name: zlib.crc32(bytes_of(tensor)) for name, tensor in tensors.items()}
         is_intact = json.loads(metadata[CHECKSUMS]) == _checksums(metadata["gossipd"], forms, crcs)
     else:  # a file of an earlier release
         is_intact = metadata["digest"] == _digest(metadata["gossipd"], tensors)
@@ -242,7 +243,7 @@ def _read_tensor(path: Path, name: str, out: Tensor) -> None:
 
 def _checksums(text: str, forms: Mapping[str, str], crcs: Mapping[str, int]) -> dict[str, Any]:
     """List each tensor's form and CRC-32, and the CRC-32 of `text`, the checkpoint's metadata."""
-    checksums: dict[str, Any] = {checkpoint_contents.METADATA: zlib.crc32(text.encode())}
+    checksums: dict[str, Any] = {final_weights.METADATA: zlib.crc32(text.encode())}
     for name, form in sorted(forms.items()):
         checksums[name] = {"form": form, "crc32": crcs[name]}
     return checksums
@@ -252,7 +253,8 @@ def _form(tensor: Tensor) -> str:
     return f"{tensor.dtype} {tuple(tensor.shape)}"
 
 
-def _bytes(tensor: Tensor) -> memoryview:
+def bytes_of(tensor: Tensor) -> memoryview:
+    """View the values of a CPU tensor as a file has them."""
     flat = tensor.contiguous().reshape(-1)
     return flat.view(torch.uint8).numpy().data if flat.numel() else memoryview(b"")
 
@@ -262,7 +264,7 @@ def _digest(text: str, tensors: dict[str, Tensor]) -> str:
     digest = hashlib.sha256(text.encode())
     for name, tensor in sorted(tensors.items()):
         digest.update(f"\n{name} {tensor.dtype} {tuple(tensor.shape)}\n".encode())
-        digest.update(_bytes(tensor))
+        digest.update(bytes_of(tensor))
     return digest.hexdigest()
 
 

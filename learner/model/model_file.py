@@ -11,7 +11,8 @@ Rules kept here:
 - the header is compared with the job's model before any value is read. So a file cannot make this
   module read more values than the model has;
 - every mismatch is listed at once, and values that are not finite are refused;
-- of a checkpoint only the model is read, not the optimizer's and the algorithm's state.
+- of a checkpoint only the model is read, not the optimizer's and the algorithm's state. It must fit
+  its checksums.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import errno
 import json
 import os
 import stat
+import zlib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -35,6 +37,8 @@ from gossipd.messages import Message, Remedy
 from gossipd.system.files import open_no_link
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_metadata import (
+    CHECKSUMS,
+    DAMAGED,
     MAX_HEADER_BYTES,
     MEANING,
     PREFIX_BYTES,
@@ -42,6 +46,7 @@ from learner.metadata.checkpoint_metadata import (
     NoCheckpoint,
     parse_checkpoint_metadata,
 )
+from learner.model.checkpoint import bytes_of
 from learner.model.state_names import COUNTER, names_in_file
 from learner.model.trained_part import (
     effective_state,
@@ -232,8 +237,23 @@ def load_checkpoint(
             name: _tensor(file, path, start, header[name].get("data_offsets"), like, _no_checkpoint)
             for name, like in expected.items()
         }
+    _refuse_wrong_checksums(path, header["__metadata__"], tensors)
     _refuse_values(path, tensors, expected)
     return tensors
+
+
+def _refuse_wrong_checksums(path: Path, metadata: Any, tensors: Mapping[str, Tensor]) -> None:
+    """A checkpoint of format 1 has no checksums of single tensors, and passes."""
+    if CHECKSUMS not in metadata:
+        return
+    try:
+        checksums = json.loads(metadata[CHECKSUMS])
+        crcs = {name: checksums[name]["crc32"] for name in tensors}
+    except DAMAGED:
+        raise _no_checkpoint(path, "its checksums cannot be read") from None
+    for name, tensor in tensors.items():
+        if zlib.crc32(bytes_of(tensor)) != crcs[name]:
+            raise _no_checkpoint(path, f"the checksum of {name} does not fit")
 
 
 def _tensor(

@@ -23,8 +23,9 @@ import torch
 from torch import Tensor
 
 from gossipd.system.files import allow_gaps
-from learner.metadata.checkpoint_contents import ALIGNMENT_BYTES, METADATA, PIECE_BYTES
+from learner.metadata.checkpoint_contents import ALIGNMENT_BYTES
 from learner.metadata.checkpoint_metadata import PREFIX_BYTES
+from learner.metadata.final_weights import METADATA, PIECE_BYTES
 from learner.model.fragments import Ranges
 
 PIECE_VALUES = 1 << 20

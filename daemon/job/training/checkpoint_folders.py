@@ -28,8 +28,10 @@ from learner.metadata.checkpoint_metadata import (
     CheckpointMetadata,
     NoCheckpoint,
     checkpoint_files,
+    number,
     read_checkpoint_metadata,
 )
+from learner.metadata.final_weights import newest_intact
 from learner.schema import SchemaError
 
 # The store's key for the last run that *gave way*: a release up to 0.8.0 submitted it again with
@@ -57,7 +59,8 @@ class SavedRun:
     """A run that has a checkpoint folder.
 
     - `size_bytes`: the size of all its checkpoints.
-    - `newest`: its newest readable checkpoint; None if no checkpoint is readable.
+    - `newest`: its newest checkpoint with a readable header, or None. Its values may be damaged
+      (`final_weights.newest_intact`).
     - `saved_at`: when that checkpoint was saved, in Unix seconds; 0 without it.
     - `metadata`: the metadata of that checkpoint; None without it.
     """
@@ -135,13 +138,18 @@ def _saved_run(folder: Path) -> SavedRun:
 
 
 def drop_older_checkpoints(runs: Iterable[SavedRun], current: str) -> None:
-    """Delete all but the newest readable checkpoint of every run except the `current` one."""
+    """Delete the checkpoints before the newest intact one, of every run except the `current` one.
+    This blocks, but reads only the runs that have several checkpoints."""
     for run in runs:
-        if run.run != current and run.newest is not None:
-            for path in checkpoint_files(run.folder):
-                if path != run.newest:
-                    with contextlib.suppress(OSError):  # a leftover file only uses disk space
-                        path.unlink()
+        paths = checkpoint_files(run.folder)
+        if run.run == current or len(paths) < 2:
+            continue
+        if (intact := newest_intact(run.folder, whole=True)) is None:
+            continue
+        for path in paths:
+            if number(path) < number(intact):
+                with contextlib.suppress(OSError):  # a leftover file only uses disk space
+                    path.unlink()
 
 
 def delete_runs(runs: Iterable[SavedRun]) -> None:

@@ -145,7 +145,7 @@ class Launcher:
                     local.report("learner.started", {"pid": learner.pid, "run": posted.run})
                     # Delete older checkpoints only now. If the newest checkpoint is damaged, the
                     # learner loads an older checkpoint.
-                    await self._store.in_thread(drop_older_checkpoints, runs, posted.run)
+                    await trio.to_thread.run_sync(drop_older_checkpoints, runs, posted.run)
                     if parent is not None:
                         await self._store.in_thread(parents.drop_copy, parent)
                     self._last_run = posted.run

@@ -24,7 +24,7 @@ import trio
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.checkpoint_folders import drop_older_checkpoints, saved_runs, supersedes
 from learner.metadata.checkpoint_contents import copy_model, drop_training_state
-from learner.metadata.checkpoint_metadata import NoCheckpoint, checkpoint_files
+from learner.metadata.checkpoint_metadata import NoCheckpoint, checkpoint_files, file_name, number
 
 log = logging.getLogger("gossipd.train")
 
@@ -33,14 +33,16 @@ WITH_STATE = "runs_with_state"
 
 
 def make_spare(folder: Path) -> None:
-    """Replace the checkpoint before a run's final one by the spare. This blocks. After a failure,
-    as on a full disk, that checkpoint stays."""
+    """Replace the checkpoint before a run's final one by the spare, or add the spare if there is
+    none. This blocks. After a failure, as on a full disk, nothing has changed."""
     try:
         match checkpoint_files(folder):
             case [final, earlier, *_]:
                 copy_model(final, earlier)
+            case [final] if number(final) > 0:  # a learner's numbers begin at 1
+                copy_model(final, folder / file_name(number(final) - 1))
     except (OSError, NoCheckpoint) as error:
-        log.info("the earlier checkpoint in %s keeps its size: %s", folder, error)
+        log.info("the final model in %s gets no spare copy: %s", folder, error)
 
 
 async def trim_earlier_runs(local: LocalPeer, folder: Path) -> None:

@@ -8,13 +8,28 @@ import pytest
 import safetensors.torch
 import torch
 
-from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs, supersedes
+from daemon.control.errors import RpcError
+from daemon.job.training.checkpoint_folders import (
+    SavedRun,
+    checkpoint_dir,
+    drop_older_checkpoints,
+    saved_runs,
+    supersedes,
+)
 from daemon.job.training.retention import make_spare
 from learner.job.settings import Experiment, Job, Privacy
 from learner.metadata.checkpoint_contents import drop_training_state
 from learner.metadata.checkpoint_metadata import CheckpointMetadata, NoCheckpoint, checkpoint_files
-from learner.metadata.final_weights import has_final_weights, sha256_of
+from learner.metadata.final_weights import has_final_weights, read_final_weights, sha256_of
 from learner.model import checkpoint
+from learner.protocol.messages import (
+    CheckpointSaved,
+    Import,
+    Imported,
+    Rest,
+    Rested,
+    SaveCheckpoint,
+)
 from tests.daemon.test_runs import submitted
 from tests.daemon.test_session import training
 
@@ -98,7 +113,32 @@ def test_the_spare_stands_in_for_a_damaged_final_checkpoint(tmp_path, damage):
     ranges = [(0, 9000)]
     sha256 = sha256_of(MODEL["x"].numpy().data.cast("B"), ranges)
     assert has_final_weights(tmp_path, sha256, ranges)
+    assert sha256_of(read_final_weights(tmp_path)[1], ranges) == sha256
     torch.testing.assert_close(checkpoint.load_newest(tmp_path)[0].tensors, MODEL, rtol=0, atol=0)
+
+
+def test_a_run_with_one_checkpoint_gets_a_spare(path):
+    make_spare(path.parent)
+    final, spare = checkpoint_files(path.parent)
+    assert final == path
+    final.unlink()
+    make_spare(path.parent)
+    assert checkpoint_files(path.parent) == [spare]
+    torch.testing.assert_close(checkpoint.load_newest(path.parent)[0].tensors, MODEL)
+
+
+def damage_state(path):
+    path.write_bytes(path.read_bytes().replace(torch.ones(2).numpy().tobytes(), bytes(8), 1))
+
+
+@pytest.mark.parametrize("damage", [None, damage_weights, damage_state])
+def test_an_earlier_run_loses_its_spare_only_if_its_final_checkpoint_is_intact(tmp_path, damage):
+    spare, final = save_two(folder := checkpoint_dir(tmp_path, "run"))
+    make_spare(folder)
+    if damage:
+        damage(final)
+    drop_older_checkpoints(saved_runs(tmp_path, ["run"]), current="another")
+    assert checkpoint_files(folder) == ([final, spare] if damage else [final])
 
 
 def test_an_older_checkpoint_does_not_stand_in_for_an_intact_one(tmp_path):
@@ -147,6 +187,39 @@ async def test_a_model_that_is_imported_after_the_end_is_saved(peers, small_job,
         await one.call("model.import", path=str(tmp_path / "ones"))
         saved, _ = checkpoint.load_newest(checkpoint_dir(one.config.data_dir, one.progress.run))
         assert saved.tensors["x"].eq(1).all()
+
+
+@pytest.mark.parametrize("is_saved_before_rest", [False, True])
+async def test_a_model_that_is_imported_just_before_the_rest_is_saved(
+    peers, small_job, tmp_path, is_saved_before_rest
+):
+    async with peers() as start:
+        one = await start("a", job=small_job)
+        await one.until_state("finished")
+        await one.call("model.export", path=str(path := tmp_path / "model"))
+        ones = {name: torch.ones_like(t) for name, t in safetensors.torch.load_file(path).items()}
+        safetensors.torch.save_file(ones, tmp_path / "ones")
+        await one.learner.call(Import(str(tmp_path / "ones")), Imported)
+        if is_saved_before_rest:
+            await one.learner.call(SaveCheckpoint(), CheckpointSaved)
+        await one.learner.call(Rest(), Rested)
+        assert one.learner.learner._session._model.is_resting is is_saved_before_rest
+        await one.learner.call(SaveCheckpoint(), CheckpointSaved)
+        saved, _ = checkpoint.load_newest(checkpoint_dir(one.config.data_dir, one.progress.run))
+        assert saved.tensors["x"].eq(1).all()
+
+
+async def test_the_import_of_a_run_takes_no_damaged_weights(peers, small_job):
+    async with peers() as start:
+        one = await start("a", job=small_job)
+        await one.until_state("finished")
+        model = one.model().clone()
+        final, _ = checkpoint_files(checkpoint_dir(one.config.data_dir, one.progress.run))
+        final.write_bytes(final.read_bytes().replace(model[2:6].numpy().tobytes(), bytes(16)))
+        with pytest.raises(RpcError, match=r"damaged checkpoint \(the checksum of x does not fit"):
+            await one.call("model.import", path=str(final))
+        await one.call("model.import", path=one.progress.run)
+        assert one.model().equal(model)
 
 
 async def test_superseded_runs_are_reduced_once_there_is_space(peers, small_job, monkeypatch):
