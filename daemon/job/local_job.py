@@ -294,7 +294,9 @@ class LocalJob:
             nursery.start_soon(features.tidy, self.config, self._trained_job)
             if self._has_learner:
                 nursery.start_soon(self.local.rounds.run)
-                nursery.start_soon(self.left_out.announce)
+                nursery.start_soon(
+                    self.left_out.announce, lambda: self.expected_script.has_launcher
+                )
                 nursery.start_soon(self.provenance.keep)
                 nursery.start_soon(self._early_end.agree)
                 nursery.start_soon(self._supervisor.obey)

@@ -7,6 +7,8 @@ travels as a short code, which the receiver turns into a sentence (`learner.job.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
@@ -66,14 +68,18 @@ class LeftOut:
                 )
         return sentences
 
-    async def announce(self) -> None:
-        """Send this peer's reasons whenever they change, until cancelled."""
+    async def announce(self, has_launcher: Callable[[], bool]) -> None:
+        """Send this peer's reasons whenever they change, until cancelled. `has_launcher()` says
+        whether `gossipd run` or the queue is running a script."""
         progress = self._local.progress
         while True:
             if progress.run:
                 # An empty reason means that this peer trains again. Send that at once: while the
                 # others have the outdated reason, a short run may end without this peer.
                 reason = self._own_reason()
+                # A refusal is about the last script, and the others should expect the new one.
+                if reason.startswith(f"{reasons.NO_SCRIPT}:") and has_launcher():
+                    reason = reasons.NO_SCRIPT
                 self._notices.publish(REASON, reason, run=progress.run, at_once=not reason)
                 self._notices.publish(SLOW, progress.health.slow, run=progress.run)
             await self._local.news()

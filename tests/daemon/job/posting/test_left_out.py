@@ -122,6 +122,13 @@ async def test_the_leader_reads_that_a_script_was_refused(peers):
             "its training script was refused there, for a lack of disk space"
         )
         assert peer.id in first.local.members.left_out - first.local.members.expected
+        with peer.job.expected_script.running():
+            await first.until(lambda: peer.id in first.local.members.expected)
+            assert first.job.left_out.members()[peer.id] == reasons.SCRIPT_STARTS
+            peer.job.expected_script.on_sent_to(peer.job.run)
+            await trio.sleep(5)
+            assert peer.id in first.local.members.expected
+        await first.until(lambda: "refused" in first.job.left_out.members()[peer.id])
         refusals["peer"] = ""
         usual = reasons.TEXTS[reasons.NO_SCRIPT]
         await first.until(lambda: first.job.left_out.members()[peer.id] == usual)
