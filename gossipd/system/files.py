@@ -44,6 +44,10 @@ MAX_STEM_BYTES = 240
 # loaded from it.
 MAPPING_HOLDS_FILE = sys.platform == "win32"
 
+# The mode of a folder that hides a file until it moves out. On Windows, the file would inherit the
+# permissions of a private folder, and keep them.
+STAGING_FOLDER_MODE = 0o777 if sys.platform == "win32" else 0o700
+
 _SEEKING = threading.Lock()  # Windows needs two calls to read at an offset
 
 _unsynced_devices: set[int] = set()  # the file systems of which this process has warned

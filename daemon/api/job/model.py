@@ -15,6 +15,7 @@ import json
 import re
 import secrets
 import shutil
+import stat
 import time
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import asdict
@@ -49,7 +50,15 @@ from gossipd.api.models import (
 from gossipd.api.parameters import RunName, WantsBest, WantsLastComplete, WantsPersonal
 from gossipd.messages import Message, Remedy
 from gossipd.quantities import progress_in_words
-from gossipd.system.files import is_disk_full, remove, remove_tree, replace
+from gossipd.system.files import (
+    STAGING_FOLDER_MODE,
+    is_disk_full,
+    remove,
+    remove_tree,
+    replace,
+    sync_file,
+    sync_folder,
+)
 from learner.metadata.checkpoint_metadata import RECORDS, SPLIT
 from learner.metadata.model_figures import BEST, LAST, about_export
 from learner.protocol.messages import (
@@ -193,15 +202,15 @@ async def _whole_export(target: Path) -> AsyncIterator[Path]:
 
     That file is in a new folder, which is deleted with all that a killed learner has left there.
     """
-    # `tempfile` would make the folder private, and on Windows the file would inherit that.
     folder = target.parent / f".gossipd-{secrets.token_hex(4)}"
     file = folder / target.name
     with _file_errors():
-        await trio.Path(folder).mkdir()
+        # The file gets its mode only at the end, so others must not reach it before.
+        await trio.Path(folder).mkdir(mode=STAGING_FOLDER_MODE)
     try:
         yield file
         with _file_errors():
-            await trio.to_thread.run_sync(replace, file, target)
+            await trio.to_thread.run_sync(_put_in_place, file, target)
     except RpcError as error:
         if error.data.get("cause") == "died":
             raise RpcError(error.code, INTERRUPTED.format(error), cause="died") from None
@@ -210,6 +219,21 @@ async def _whole_export(target: Path) -> AsyncIterator[Path]:
     finally:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(lambda: remove_tree(folder, ignore_errors=True))
+
+
+def _put_in_place(file: Path, target: Path) -> None:
+    """Rename `file` to `target`, so that a power cut leaves one of the two whole. It takes the mode
+    of a regular file that it replaces. Raises OSError."""
+    with file.open("r+b") as opened:
+        with contextlib.suppress(FileNotFoundError):
+            mode = target.lstat().st_mode
+            # Compare first, because a file system without modes may refuse any `chmod`.
+            if stat.S_ISREG(mode) and mode != file.stat().st_mode:
+                file.chmod(mode & 0o777)
+        sync_file(opened.fileno())
+    replace(file, target)
+    with contextlib.suppress(OSError):  # the export has its name, so it has not failed
+        sync_folder(target.parent)
 
 
 async def _seal(job: LocalJob, file: Path, provenance: Provenance) -> int:
