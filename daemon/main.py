@@ -178,9 +178,12 @@ async def _finish_exports(node: Node, control: ControlApi) -> None:
     jobs = [job.local for job in node.catalogue.jobs()]
     if under_way := list(filter(None, [control.downloads, *(local.exports for local in jobs)])):
         deadline = trio.current_time() + max(exporting_s(local.progress) for local in jobs)
-        for work in under_way:
-            await work.wait(max(0.0, deadline - trio.current_time()))
-        await trio.sleep(ANSWER_S)
+        async with AsyncExitStack() as stack:
+            for job in node.catalogue.jobs():
+                await stack.enter_async_context(job.delaying_end())
+            for work in under_way:
+                await work.wait(max(0.0, deadline - trio.current_time()))
+            await trio.sleep(ANSWER_S)
 
 
 @asynccontextmanager

@@ -9,6 +9,7 @@ followed by `local.timeline.mark()`, which lets this peer notice the restore (`d
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -338,6 +339,11 @@ class LocalJob:
         if self._supervises_script or self.queue.running:
             await self._supervisor.finish_script("the daemon stops")
         await self.queue.wait_for_script()
+
+    def delaying_end(self) -> AbstractAsyncContextManager[None]:
+        """Return the context for a wait before the process ends: no round begins during it, and a
+        checkpoint follows it."""
+        return self._supervisor.delaying_end()
 
     # The owner's commands.
 

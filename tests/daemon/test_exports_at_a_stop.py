@@ -1,5 +1,8 @@
 """An export that is under way when its job or its daemon stops."""
 
+import os
+import stat
+import sys
 import threading
 from dataclasses import replace
 from types import SimpleNamespace
@@ -77,6 +80,60 @@ async def test_a_stop_lets_it_finish(peers, job, target, may_complete):
     assert list(target.parent.iterdir()) == [target]
 
 
+async def hold(work, seconds, task_status):
+    with work.holding():
+        task_status.started()
+        await trio.sleep(seconds)
+
+
+@pytest.mark.parametrize("how", ["stop", "withdrawal", "download"])
+async def test_no_round_begins_during_the_wait_and_none_is_lost(peers, job, how):
+    job = replace(job, training=replace(job.training, checkpoint_every=1000))
+    control = SimpleNamespace(downloads=UnderWay())
+    async with peers() as start, trio.open_nursery() as nursery:
+        await start("a", job=job)
+        one = await start("b")
+        await one.until(lambda: one.progress.position.round > 2)
+        await nursery.start(hold, control.downloads if how == "download" else one.local.exports, 10)
+        asked_in = one.progress.position.round
+        if how == "stop":
+            await one.job.stop(True)
+        elif how == "withdrawal":
+            await one.job.withdraw("withdrawn")
+        else:
+            await main._finish_exports(one.node, control)
+        assert one.progress.checkpoint.round == one.progress.position.round <= asked_in + 1
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no modes")
+@pytest.mark.parametrize("best", [False, True])
+async def test_an_export_keeps_the_mode_of_the_file_that_it_replaces(
+    peers, small_job, target, best
+):
+    usual_mode = target.stat().st_mode
+    target.chmod(0o400)
+    (link := target.with_name("link")).symlink_to(target)
+    async with peers() as start:
+        one = await start("a", job=small_job)
+        await one.until_state("finished")
+        for path in (target, link):
+            await one.call("model.export", path=str(path), best=best)
+    verify(target)
+    assert stat.S_IMODE(target.stat().st_mode) == 0o400
+    assert link.lstat().st_mode == usual_mode
+
+
+def test_an_export_is_on_the_disk_before_it_replaces_another(target, monkeypatch):
+    def sync_file(descriptor):
+        synced.append((os.fstat(descriptor).st_size, target.read_text()))
+
+    synced = []
+    monkeypatch.setattr(model, "sync_file", sync_file)
+    (file := target.with_name("new")).write_text("new")
+    model._put_in_place(file, target)
+    assert (synced, target.read_text()) == ([(3, "an earlier export")], "new")
+
+
 async def test_the_learners_end_leaves_the_earlier_file_and_no_other(
     peers, job, target, may_complete
 ):
@@ -116,14 +173,9 @@ async def test_an_export_that_cannot_be_signed_replaces_nothing(
 async def test_the_daemon_waits_for_a_download_but_not_for_ever(peers, download_s, waited_s):
     control = SimpleNamespace(downloads=UnderWay())
 
-    async def download(task_status):
-        with control.downloads.holding():
-            task_status.started()
-            await trio.sleep(download_s)
-
     async with peers() as start, trio.open_nursery() as nursery:
         one = await start("a")
-        await nursery.start(download)
+        await nursery.start(hold, control.downloads, download_s)
         began = trio.current_time()
         await main._finish_exports(one.node, control)
         assert trio.current_time() - began == pytest.approx(waited_s + main.ANSWER_S)

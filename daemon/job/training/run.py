@@ -10,6 +10,8 @@ Neighbours can fetch a model or a message only through `Run.provide`, behind the
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
@@ -245,6 +247,21 @@ class Run:
             self._has_ended = True
             for scope in self._waiting_requests:
                 scope.cancel()
+
+    @contextmanager
+    def holding_rounds(self) -> Iterator[None]:
+        """Let no round begin during the block. A round that is under way goes on."""
+        has_ended = trio.Event()
+
+        async def hold() -> None:
+            async with self._round_lock:
+                await has_ended.wait()
+
+        self._nursery.start_soon(hold)
+        try:
+            yield
+        finally:
+            has_ended.set()
 
     def _restart_sums(self) -> None:
         """Make all peers restart the algorithm's sum over all peers, if it keeps such a sum (as

@@ -17,6 +17,7 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
+from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -236,6 +237,23 @@ class Supervisor:
         is true, the model is evaluated too, and the status then shows these metrics. Exports that
         are under way get time to finish.
         """
+        # Save before the wait too, because the process may be killed during it.
+        await self._save_checkpoint(evaluates=evaluates)
+        if self.current is not None and self._local.exports:
+            async with self.delaying_end(evaluates=evaluates):
+                await self._local.exports.wait(exporting_s(self._local.progress))
+
+    @contextlib.asynccontextmanager
+    async def delaying_end(self, *, evaluates: bool = False) -> AsyncIterator[None]:
+        """Keep a learner that is about to end for the duration of the block. No round begins
+        meanwhile. The round that is under way goes on, so a checkpoint follows the block.
+        """
+        run = self.current
+        with contextlib.nullcontext() if run is None else run.holding_rounds():
+            yield
+            await self._save_checkpoint(evaluates=evaluates)
+
+    async def _save_checkpoint(self, *, evaluates: bool) -> None:
         run = self.current
         progress = self._local.progress
         # While a run is starting or fetching its first model, there is nothing to save.
@@ -251,7 +269,6 @@ class Supervisor:
         if scope.cancelled_caught:
             reason = f"the learner does not answer; saved is round {progress.checkpoint.round or 0}"
             self._local.report("checkpoint.skipped", {"reason": reason})
-        await self._local.exports.wait(exporting_s(progress))
 
     async def finish_script(self, reason: str) -> None:
         """Tell the training script that it is finished. If this daemon has started the script, end
