@@ -108,7 +108,7 @@ def test_reloaded_keys_exist(config):
 async def test_a_daemon_that_starts_over_keeps_what_was_reloaded(config, monkeypatch):
     configs = []
 
-    async def until_it_leaves(node):
+    async def until_it_leaves(node, control):
         configs.append(node.config)
         node.reload()
         node.wants_restart = len(configs) < 2
