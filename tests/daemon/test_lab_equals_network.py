@@ -4,7 +4,9 @@ import dataclasses
 
 import pytest
 import torch
+from safetensors.torch import load_file
 
+from daemon.job.training.checkpoint_folders import checkpoint_dir
 from learner.data.dataset import load
 from learner.job.reading import job_from_table
 from learner.job.sections.plan import PlanSettings
@@ -13,6 +15,7 @@ from learner.lab import Conditions, Weights, run
 from learner.lab.exchanges import RealExchanges
 from learner.lab.rounds import Lockstep
 from learner.lab.run import peer_samples
+from learner.metadata.checkpoint_metadata import checkpoint_files
 from learner.training.assembly import one_peer
 
 IDS = [letter * 52 for letter in "abcd"]
@@ -300,9 +303,10 @@ async def test_after_a_crash_the_remaining_peers_trackers_sum_to_their_gradients
         gone.vanish()
         for peer in left:
             await peer.until_state("finished")
-        memories = [peer.learner.learner._session._algorithm.memory for peer in left]
-        trackers = sum(memory["tracker"] for memory in memories)
-        gradients = sum(memory["gradient"] for memory in memories)
+        folders = (checkpoint_dir(peer.config.data_dir, peer.job.run) for peer in left)
+        states = [load_file(checkpoint_files(folder)[0]) for folder in folders]
+        trackers = sum(state["memory.tracker"] for state in states)
+        gradients = sum(state["memory.gradient"] for state in states)
         assert float((trackers - gradients).norm() / gradients.norm()) < 1e-4
 
 
