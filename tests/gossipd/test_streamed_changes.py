@@ -1,6 +1,7 @@
 """What a streaming script has trained or edited must arrive, whatever happens within the turn."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy
 import pytest
@@ -98,6 +99,22 @@ def test_a_loan_keeps_the_change_of_a_weight_that_is_zero_in_the_joint_model(fol
 
     weights, _ = final_model(folder, training, train, algorithm="dpsgd")
     assert weights.round().tolist() == [1] * 40
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_step_in_another_thread_counts_only_if_it_trains_the_scripts_weights(is_own):
+    own, other = (nn.Parameter(torch.zeros(1)) for _ in range(2))
+    trained = own if is_own else other
+    trained.grad = torch.ones(1)
+    writes = ScriptWrites()
+    writes.follow([own])
+    writes.on_sent((0, 1), {0})
+    writes.resume()
+    with ThreadPoolExecutor() as thread:
+        thread.submit(torch.optim.SGD([trained], 1.0).step).result()
+    nn.init.ones_(own)  # after the script's own step, this is a part of that step
+    writes.pause()
+    assert writes.edited({0}) == (set() if is_own else {0})
 
 
 def test_a_script_knows_before_each_step_whether_that_ends_a_turn(folder, training):

@@ -10,9 +10,11 @@ Rules kept here:
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.hooks.optimizers import weights_in
 from gossipd.script.hooks.step_hooks import listen_to_steps
 from gossipd.script.model.pieces import Range
 
@@ -26,6 +28,7 @@ class ScriptWrites:
     def __init__(self) -> None:
         self._weights: Sequence[Tensor] = ()
         self._counts: list[int] = []  # when the script got control; empty while it has none
+        self._thread = 0  # that which got control
         self._flight = 0  # counts the fragments that have left
         self._written_in: dict[int, int] = {}  # by weight: the flight of its last write
         self._last_flights: dict[Range, int] = {}  # by fragment
@@ -40,6 +43,7 @@ class ScriptWrites:
 
     def resume(self) -> None:
         """Call this when the script gets control back from an optimizer or from gossipd."""
+        self._thread = threading.get_ident()
         self._counts = self._read_counts()
 
     def pause(self) -> None:
@@ -52,7 +56,10 @@ class ScriptWrites:
         self._counts = []
 
     def before_step(self, optimizer: Any) -> None:
-        self.pause()
+        """Another thread may train another model, and so calls this at any moment."""
+        is_own_thread = threading.get_ident() == self._thread
+        if is_own_thread or not weights_in([optimizer]).isdisjoint(map(id, self._weights)):
+            self.pause()
 
     def on_sent(self, part: Range, numbers: set[int]) -> None:
         """Note that a fragment with values of these weights has left."""
