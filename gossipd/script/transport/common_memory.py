@@ -32,7 +32,8 @@ class _Address:
     def of(cls, path: str) -> _Address:
         """Raises OSError."""
         status = os.stat(path)
-        return cls(path, BOOT_ID.read_text(), status.st_dev, status.st_ino, status.st_size)
+        boot_id = BOOT_ID.read_text(encoding="ascii")
+        return cls(path, boot_id, status.st_dev, status.st_ino, status.st_size)
 
 
 def map_in_all(
