@@ -373,9 +373,9 @@ class Bootstrapper:
     def _training_of(self, counts: Iterable[int], *, round: int) -> int:
         """Return the count of the donors' average. An older release tells none. Its model has at
         least one owner's rounds, and continues this peer's."""
-        told = self._highest_credible(counts)
+        claimed = self._highest_credible(counts)
         at_least = max(round, self._local.progress.position.training)
-        return training.possible(told or at_least, round=round)
+        return training.possible(claimed or at_least, round=round)
 
     def _highest_credible(self, claims: Iterable[int]) -> int:
         """Return the highest of the donors' claims, apart from the b highest, which may be lies."""

@@ -118,10 +118,12 @@ class Conclusion:
         final = await self._one_model.post()
         self._local.contribution.on_end(final.sha256)
         final_figures.see_model(final)
-        last_words = await self._end_scripts_run(reason) if job.trains_script else []
+        script_commands = []
+        if job.trains_script:
+            script_commands = await self._end_scripts_run(reason)
         # A script that is finished may end its daemon or begin another run, so do this first.
         await self._rest()
-        for command in last_words:
+        for command in script_commands:
             await self._learner.call(command, ScriptTold)
         self._report_end(reason)
 
@@ -172,8 +174,8 @@ class Conclusion:
         lines += best_lines
         if (outcome := self._local.run_table.outcome_of(self._run)) is not None:
             lines += self._warnings_of(outcome)
-        said = [TellScript("say", line) for line in lines if line]
-        return [*said, TellScript("finish", end_text)]
+        commands = [TellScript("say", line) for line in lines if line]
+        return [*commands, TellScript("finish", end_text)]
 
     def _has_entered_owners(self) -> bool:
         outcome = self._local.run_table.outcome_of(self._run)
