@@ -177,13 +177,18 @@ async def test_a_finished_run_keeps_its_training_state_once_and_only_on_the_disk
         assert one.progress.results.last is not None
 
 
+async def write_model_of_ones(peer, path):
+    await peer.call("model.export", path=str(path))
+    tensors = safetensors.torch.load_file(path)
+    ones = {name: torch.ones_like(tensor) for name, tensor in tensors.items()}
+    safetensors.torch.save_file(ones, path)
+
+
 async def test_a_model_that_is_imported_after_the_end_is_saved(peers, small_job, tmp_path):
     async with peers() as start:
         one = await start("a", job=small_job)
         await one.until_state("finished")
-        await one.call("model.export", path=str(path := tmp_path / "model"))
-        ones = {name: torch.ones_like(t) for name, t in safetensors.torch.load_file(path).items()}
-        safetensors.torch.save_file(ones, tmp_path / "ones")
+        await write_model_of_ones(one, tmp_path / "ones")
         await one.call("model.import", path=str(tmp_path / "ones"))
         saved, _ = checkpoint.load_newest(checkpoint_dir(one.config.data_dir, one.progress.run))
         assert saved.tensors["x"].eq(1).all()
@@ -196,9 +201,7 @@ async def test_a_model_that_is_imported_just_before_the_rest_is_saved(
     async with peers() as start:
         one = await start("a", job=small_job)
         await one.until_state("finished")
-        await one.call("model.export", path=str(path := tmp_path / "model"))
-        ones = {name: torch.ones_like(t) for name, t in safetensors.torch.load_file(path).items()}
-        safetensors.torch.save_file(ones, tmp_path / "ones")
+        await write_model_of_ones(one, tmp_path / "ones")
         await one.learner.call(Import(str(tmp_path / "ones")), Imported)
         if is_saved_before_rest:
             await one.learner.call(SaveCheckpoint(), CheckpointSaved)
