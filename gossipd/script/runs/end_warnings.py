@@ -45,8 +45,8 @@ class EndWarnings:
         """Announce the last round. It lasts `seconds`, or `steps` steps if `seconds` is 0."""
         if self._is_enabled:
             length = f"{seconds:g} s" if seconds else f"{steps} more steps"
-            if steps == 1 and not seconds:
-                length = "one more step"
+            if steps <= 1 and not seconds:
+                length = "one more step" if steps else "this step"
             say(
                 f"the last round begins. After {length}, peer.finished is true: save your"
                 " model then"
