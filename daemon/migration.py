@@ -19,7 +19,8 @@ The versions:
 - 5: notices can have a signature for their job. Those without one stay valid;
 - 6: that of 0.8.0. Nothing is converted;
 - 7: a checkpoint has the count of its model's training. For one without it, a run counts its stored
-  rounds when it resumes (`daemon.job.round.counter`).
+  rounds when it resumes (`daemon.job.round.counter`);
+- 8: that of 0.10.0. Nothing is converted.
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ DATA_VERSIONS = {
     "0.7.0": 5,
     "0.8.0": 6,
     "0.9.0": 7,
+    "0.10.0": 8,
 }
 VERSION = max(DATA_VERSIONS.values())
 # The store's key for the version of which a copy was kept. With it, an interrupted conversion does

@@ -33,7 +33,7 @@ def add_commands(commands: Any) -> None:
     """Declare the command."""
     about = described(
         "make a folder that installs gossipd without internet, with hashes and a CycloneDX list",
-        "gossipd bundle gossipd-0.9.0-py3-none-any.whl offline",
+        "gossipd bundle gossipd-0.10.0-py3-none-any.whl offline",
         "gossipd bundle '.[privacy]' offline",
     )
     command = commands.add_parser("bundle", **about)

@@ -16,13 +16,13 @@ from overlay.wire.codec import Codec, Packed, Text
 from overlay.wire.entries import Fate, MemberEntry, Vote, check_word
 from overlay.wire.revocation import Revocation
 
-PROTOCOL_VERSION = 26
+PROTOCOL_VERSION = 27
 # The oldest protocol version that this program can still speak. A link speaks the lower of both
 # peers' versions (`Link.version`). Hello, Welcome and Refuse are sent before that is known, so they
 # ignore fields that a later version has added. When you change the protocol, mark new fields with
 # `codec.since`, and send no new kind of message on a link of an older version.
-OLDEST_VERSION = 25
-OLDEST_RELEASE = "0.8.0"  # the first release that speaks OLDEST_VERSION
+OLDEST_VERSION = 26
+OLDEST_RELEASE = "0.9.0"  # the first release that speaks OLDEST_VERSION
 SUBPROTOCOL = "gossipd.1"
 CONTROL_PATH = "/control"
 DATA_PATH = "/data"

@@ -398,7 +398,7 @@ def test_a_peer_of_the_first_release_learns_that_it_is_too_old(run_cluster, memb
             await socket.send(msgpack.packb(fields[: 1 + 7]))
             answer = await receive(socket)
         assert answer.kind == "version"
-        assert answer.reason.endswith("version 5: upgrade gossipd at old to 0.8.0 or later")
+        assert answer.reason.endswith("version 5: upgrade gossipd at old to 0.9.0 or later")
         (conflict,) = one.overlay.version_conflicts()
         assert (conflict.peer, conflict.newest) == (old.peer_id, 5)
         assert [data["name"] for _, data in one.listener.kinds("peer.incompatible")] == ["old"]

@@ -51,6 +51,7 @@ RELEASES = (
     Release("623938d7", "0.6.0", 22),
     Release("b7cd5bc0", "0.7.0", 23),
     Release("4993cb2be", "0.8.0", 25),
+    Release("34447cd3e", "0.9.0", 26),
 )
 COMMITS = tuple(release.commit for release in RELEASES)
 LAST = RELEASES[-1]  # the only release whose daemons link with today's

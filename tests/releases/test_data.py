@@ -20,6 +20,7 @@ NAMED_BY_RELEASE = {
     "623938d7": 6,
     "b7cd5bc0": 7,
     "4993cb2be": 7,
+    "34447cd3e": 8,
 }
 PREPARATION = {"0410fba": 1, "10f101a": 1, "0396abb": UNNAMED, **NAMED_BY_RELEASE}
 

@@ -82,7 +82,7 @@ async def test_a_peer_waits_for_members_that_speak_other_versions_only(peers, sm
         await a.until_state("waiting")
         assert str(a.progress.reason).startswith("bob speaks protocol version 5, this peer ")
         assert said(a)[1].startswith("Versions: bob speaks protocol version 5, ")
-        assert said(a)[2] == "Upgrade gossipd at bob to 0.8.0 or later."
+        assert said(a)[2] == "Upgrade gossipd at bob to 0.9.0 or later."
 
 
 async def test_a_problem_of_this_peer_comes_first(peers, job, monkeypatch):

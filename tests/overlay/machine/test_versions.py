@@ -31,8 +31,8 @@ def test_a_link_speaks_the_lower_of_both_versions(theirs, link):
 @pytest.mark.parametrize(
     ("version", "oldest", "older"),
     [
-        (5, 0, "bob to 0.8.0 or later"),
-        (24, 12, "bob to 0.8.0 or later"),
+        (5, 0, "bob to 0.9.0 or later"),
+        (24, 12, "bob to 0.9.0 or later"),
         (99, 98, "ann"),
         (99, 0, "ann"),
     ],
@@ -70,7 +70,7 @@ def test_a_conflict_says_what_both_peers_speak_and_which_one_is_too_old():
     old, new = conflict(), conflict(oldest=98, newest=99)
     mine = f"this peer speaks the protocol versions {OLDEST_VERSION} to {PROTOCOL_VERSION}"
     assert old.found == f"bob speaks protocol version 5, {mine}"
-    assert old.remedy == "upgrade gossipd at bob to 0.8.0 or later"
+    assert old.remedy == "upgrade gossipd at bob to 0.9.0 or later"
     assert new.remedy == "upgrade gossipd at this peer"
 
 

@@ -47,7 +47,7 @@ async def test_a_founder_reads_who_is_missing_and_what_that_owner_types(peers, m
         too_old = VersionConflict(bob.id, "bob", oldest=12, newest=24, at=0.0)
         monkeypatch.setattr(ann.overlay, "version_conflicts", lambda: (too_old,))
         wait = await wait_at(ann)
-        assert "upgrade gossipd at bob to 0.8.0" in wait
+        assert "upgrade gossipd at bob to 0.9.0" in wait
         assert "offline" not in wait
         await ann.job.stop(True)
         script.ended()
