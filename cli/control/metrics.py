@@ -95,9 +95,7 @@ def _is_one_run(arguments: Arguments) -> bool:
 
 
 def _run_parameter(run: str) -> dict[str, str]:
-    """Return the API parameter `run`, or no parameter for the current run. Daemons of the first
-    releases do not know this parameter.
-    """
+    """Return the API parameter `run`, or no parameter for the current run."""
     return {"run": run} if run else {}
 
 

@@ -102,7 +102,7 @@ class Transfers:
         query = dict(parse_qsl(scope["query_string"].decode("latin-1")))
         try:
             match scope["method"], path:
-                # gossipctl 0.8.0 asks this before a transfer, to learn whether the path admits it.
+                # gossipctl asks this before an upload, to learn whether the path admits it.
                 case "OPTIONS", _:
                     await reply(send, 204, "")
                 case "GET", "/model":

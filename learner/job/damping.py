@@ -6,14 +6,10 @@ and continues from the mean of those that it mixes (`learner.algorithms.scaffold
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable
 from statistics import fmean
 
 UNKNOWN = 0.0  # the damping of a peer that has not mixed with a partner yet, such as a joiner
-# What stands for the announcement of a release before 0.8.0, which does not shorten its changes.
-# The mean is then infinite too, so the partners' next damping is at its upper limit, 1.
-UNDAMPED = math.inf
 
 
 def agreed(announced: Iterable[float]) -> float:

@@ -83,8 +83,8 @@ NO_OFFER = "no-offer"
 TEXTS[NO_OFFER] = "it runs only a script that the leader offers, with gossipd run --offer"
 NO_PACKAGE = "no-package"
 TEXTS[NO_PACKAGE] = "its Python lacks a package that the script imports"
-# A *refusal* says that the model cannot fit, as `CODE:LACK`. Releases up to 0.8.0 show the text of
-# its CODE. Like later ones, they do not wait for this peer, whose owner has to make room first.
+# A *refusal* says that the model cannot fit, as `CODE:LACK`. The others do not wait for this
+# peer, whose owner has to make room first.
 MEMORY = "memory"
 DISK = "disk"
 REFUSALS = {

@@ -16,7 +16,6 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -33,13 +32,6 @@ CHECK_BYTES = 32
 def slice_bytes(message_bytes: int, members: int) -> int:
     """Return the bytes of each share and each slice of a message: a multiple of 4."""
     return 4 * -(-message_bytes // (4 * members)) + CHECK_BYTES
-
-
-def is_fine(tensor_exponents: Sequence[tuple[int, ...] | None]) -> bool:
-    """Whether a group with these `Term.tensor_exponents` gives each tensor its own precision. A
-    member of release 0.8.0 has none."""
-    lengths = {None if own is None else len(own) for own in tensor_exponents}
-    return len(lengths) == 1 and None not in lengths
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +85,6 @@ class SumOffered:
     is_held_back: bool = False
     max_span: int = 1  # the most rounds that a plan may give this peer's turns
     tensor_exponents: tuple[int, ...] | None = None  # see Term
-    coarse_bytes: int = 0  # replaces `Configured.message_bytes` in a group that is not fine
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from learner.script.by_clock import FLOWER_IGNORES_CLOCK
 
 SAME_RELEASE = "install the same gossipd for both"
 OLD_SCRIPT = OwnerMessage(
-    "its copy of gossipd is older than 0.8.0, so it cannot train this run",
+    "its copy of gossipd is older than 0.9.0, so it cannot train this run",
     "start the script again with the new gossipd run, or upgrade gossipd in its environment",
 )
 NO_MOMENTUM = (

@@ -151,7 +151,7 @@ class RunModel:
             )
         self.properties = properties | self.properties
         self.frozen_hashes = self.frozen_hashes or hashes
-        if self.frozen_hashes == hashes and hello.small_frozen_hashes is not None:
+        if self.frozen_hashes == hashes:
             self.small_frozen_hashes = hello.small_frozen_hashes
 
     def grow(self) -> None:

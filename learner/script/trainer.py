@@ -204,7 +204,7 @@ class ScriptTrainer:
             hello.untrained_hashes,
             buffers,
             hello.best,
-            hello.small_frozen_hashes or (),
+            hello.small_frozen_hashes,
         )
 
     def _reset_guard(self) -> None:

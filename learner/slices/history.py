@@ -47,8 +47,8 @@ def count_parts(weights: int) -> int:
 
 
 def encode(value: Any) -> bytes:
-    """Encode as msgpack. A struct's last fields are left out if they are None. So a history that
-    does not stream has the bytes that protocol 25 knows."""
+    """Encode as msgpack. A struct's last fields are left out if they are None. Digests and
+    signatures cover these bytes, so they must not change."""
     return msgspec.msgpack.encode(_without_unset(value))
 
 

@@ -85,7 +85,7 @@ _ENCODER = msgspec.msgpack.Encoder()
 
 
 def since(version: int) -> msgspec.Meta:
-    """Marks a field that protocol version `version` added: `Annotated[int, since(26)] = 0`."""
+    """Marks a field that protocol version `version` added: `Annotated[int, since(27)] = 0`."""
     return msgspec.Meta(extra={"since": version})
 
 

@@ -253,7 +253,7 @@ class Want(Packed, frozen=True, tag="want"):
     scope: Text
     stream: Text
     version: int
-    at_once: bool = True  # not read; 0.8.0 sends no chunks without it
+    at_once: bool = True  # not read; it holds its place in the array
     ahead: bool = False
     digest: bytes = b""
     offset: int = 0

@@ -27,11 +27,16 @@ def offer(learner, round):
     return learner.ask(sums.OfferSum(round))[0]
 
 
+def words_of(learner):
+    count = len(joint_of(learner))
+    return Words(count, tensors=(count,))  # all tensors are small, and so share one unit
+
+
 def mask(learner, round, offered, names=("b", "c"), change=0.0):
     """Mask for a group with other members, whose updates are `change` everywhere."""
     joint = joint_of(learner).numpy()
-    others = [Update(joint + np.float32(change), joint, Words(len(joint))) for _ in names]
-    group = [sums.Term("a", offered.key, 1, offered.exponents)]
+    others = [Update(joint + np.float32(change), joint, words_of(learner)) for _ in names]
+    group = [sums.Term("a", offered.key, 1, offered.exponents, offered.tensor_exponents)]
     group += [other.term(name) for other, name in zip(others, names, strict=True)]
     return *learner.ask(sums.Mask(round, "run", tuple(group))), others, group
 
@@ -42,7 +47,7 @@ def add_up(learner, round, offered, change=0.0):
     context = masked_sum.context_of("run", round, offered.digest)
     shares = [payload.numpy().view(np.uint8).reshape(3, -1)]
     shares += [other.mask(group, context) for other in others]
-    words = Words(len(joint_of(learner)))
+    words = words_of(learner)
     slices = [masked_sum.add_shares([one[at] for one in shares], at, words) for at in (1, 2)]
     learner.ask(sums.AddShares(round), b"".join(one[0].tobytes() for one in shares[1:]))
     assert learner.ask(sums.OpenSum(round), b"".join(map(bytes, slices)))[0] == sums.SumOpened()

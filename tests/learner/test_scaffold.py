@@ -11,7 +11,7 @@ from learner.aggregation.pieces import dense
 from learner.algorithms import round_of, scaffold
 from learner.algorithms.scaffold_gains import Gains
 from learner.exchange.wire_format import WireFormat
-from learner.job.damping import UNDAMPED, UNKNOWN
+from learner.job.damping import UNKNOWN
 from learner.job.fields import FIELDS
 from learner.job.settings import Optimizer
 from learner.model.fragments import Fragments
@@ -197,11 +197,11 @@ def test_a_joiner_and_a_peer_without_gradients_take_the_partners_damping(monkeyp
     assert float(scaffold.damping_of(peers[2])) == UNKNOWN
 
 
-def test_beside_an_older_partner_no_change_is_shortened():
+def test_a_partners_infinite_damping_lengthens_no_change():
     peers = peers_of(Quadratics.random(3), optimizer=TOO_FAST)
     play_apart(peers, ALL_THREE, range(1, 9))
     assert scaffold.step_factor_of(peers[0]) < 0.5
-    assert play_agreeing(peers, 9, UNDAMPED) == [1, 1, 1]
+    assert play_agreeing(peers, 9, float("inf")) == [1, 1, 1]
     assert all(peer.memory["beta"].isfinite() for peer in peers)
 
 

@@ -375,14 +375,14 @@ def test_a_link_speaks_the_older_version_of_both_peers(run_cluster, member, impo
     async def scenario(cluster):
         one, older = await cluster.start(0), member(7).peer_id
         async with connect(cluster, one) as socket:
-            greeting = hello(cluster, member(7), version=25, oldest=12)
+            greeting = hello(cluster, member(7), version=26, oldest=25)
             await socket.send(wire.CONTROL.encode(greeting))
             assert isinstance(await receive(socket), wire.Welcome)
-            assert one.overlay.version_of(older) == 25
-        answer = wire.Welcome(cluster.network_id, member(8), bytes(16), 0, version=25)
+            assert one.overlay.version_of(older) == 26
+        answer = wire.Welcome(cluster.network_id, member(8), bytes(16), 0, version=26)
         async with trio.open_nursery() as nursery:
             await impostor(cluster, wire.CONTROL.encode(answer), nursery)
-            assert one.overlay.version_of(await one.overlay.join("ws://impostor:1")) == 25
+            assert one.overlay.version_of(await one.overlay.join("ws://impostor:1")) == 26
             nursery.cancel_scope.cancel()
 
     run_cluster(scenario)

@@ -1,7 +1,6 @@
 """Jobs with own code compute as in each release, and the names of the last manual remain."""
 
 import json
-import re
 
 import pytest
 
@@ -21,11 +20,6 @@ FOR_AUTHORS = [
         for module in ("base", "averaging", "momentum", "outer", "push_sum", "tracking")
     ),
 ]
-# What these modules had in 0.8.0 only for programs that were older still. No page showed it.
-ALIASES = re.compile(
-    r"\.(SEND_TRAINED|BY_FRAGMENTS|RUN_AHEAD|momentary|Weights\.keep|Lockstep\.(groups|judged))\b"
-    r"|\((beside|shelf)"
-)
 
 
 def observed(commit, cases, names, folder):
@@ -72,5 +66,4 @@ def test_all_documented_names_are_found(folder, commit):
     assert {name: answer for name, answer in then["names"].items() if is_refused(answer)} == {}
     assert len(then["names"]) > 100
     now = observed(TODAY, {}, names, folder)
-    shown = {name: answer for name, answer in then["names"].items() if not ALIASES.search(name)}
-    assert not unexplained("names", commit, shown, now["names"])
+    assert not unexplained("names", commit, then["names"], now["names"])

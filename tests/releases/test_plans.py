@@ -160,8 +160,8 @@ def test_beside_the_last_release_a_new_run_compresses(network, commit):
         check_compressed(peer, after=4, partners=1)
 
 
-@pytest.mark.parametrize("commit", WITHOUT_COUNT[-1:])
-def test_the_automatic_plan_waits_beside_a_release_and_streams_after_its_upgrade(
+@pytest.mark.parametrize("commit", [LAST.commit])
+def test_the_automatic_plan_streams_beside_the_last_release_and_after_its_upgrade(
     network, commit, monkeypatch
 ):
     monkeypatch.setenv("GOSSIPD_OVERLAY_UPLOAD_LIMIT", "0.5")  # Mbit/s
@@ -172,8 +172,7 @@ def test_the_automatic_plan_waits_beside_a_release_and_streams_after_its_upgrade
     second = network.script(bob, commit, str(2 * STOPS_IN))
     second.stdout.readline()
     plans = plans_of(ann)
-    assert any(plan["bits"] for plan in plans[1:])
-    assert not any("fragments" in plan for plan in plans)
+    assert any("fragments" in plan for plan in plans)
 
     stop(bob.process)
     stop(second)
@@ -181,8 +180,7 @@ def test_the_automatic_plan_waits_beside_a_release_and_streams_after_its_upgrade
     outcomes = [outcome_of(script)[0] for script in (first, network.script(bob, TODAY))]
     assert outcomes[0]["end"]["digest"] == outcomes[1]["end"]["digest"]
     assert outcomes[0]["end"]["error"] < 0.2
-    for peer in (ann, bob):
-        assert any("fragments" in plan for plan in plans_of(peer))
+    assert any("fragments" in plan for plan in plans_of(ann)[len(plans) + 2 :])
 
 
 @pytest.mark.parametrize("upgraded", [THREE, THREE[1:]], ids=["all owners", "two owners"])

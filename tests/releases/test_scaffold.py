@@ -20,7 +20,7 @@ from tests.releases.test_studies import LIMIT_S
 pytestmark = pytest.mark.gate
 
 WITH_SCAFFOLD = [release.commit for release in RELEASES if release.protocol >= 21]
-STORED_REVISIONS = {"4993cb2be": "4"}  # earlier releases stored none
+STORED_REVISIONS = {"4993cb2be": "4", "34447cd3e": "4"}  # earlier releases stored none
 ROUNDS = 30
 STOPS_IN = 6
 # The owners' losses are w²/2 and 4(w − 1)²/2. Their sum is lowest at 0.8; plain averaging after

@@ -58,7 +58,7 @@ def test_a_script_and_its_daemon_may_be_one_release_apart(network, daemon, scrip
 
 
 @pytest.mark.parametrize(("leader", "member"), [(TODAY, LAST.commit), (LAST.commit, TODAY)])
-def test_the_leaders_release_decides_on_the_plan_of_a_named_algorithm(network, leader, member):
+def test_both_releases_give_a_named_algorithm_a_plan(network, leader, member):
     flags = network.write_job(5, min_peers=2)
     file = network.folder / "job.toml"
     file.write_text(f'algorithm = "dpsgd"\n{file.read_text()}')
@@ -66,13 +66,24 @@ def test_the_leaders_release_decides_on_the_plan_of_a_named_algorithm(network, l
     bob = network.daemon("bob", member, "--join", ann.ticket)
     for script in [network.script(ann, leader), network.script(bob, member)]:
         assert outcome_of(script)[0]["weight"] == pytest.approx(10)
-    assert [peer.call("job.show")["has_plan"] for peer in (ann, bob)] == [leader == TODAY] * 2
+    assert [peer.call("job.show")["has_plan"] for peer in (ann, bob)] == [True, True]
 
 
-@pytest.mark.parametrize(("daemon", "script"), [(TODAY, TOO_OLD), (TOO_OLD, TODAY)])
-def test_an_older_script_or_daemon_is_refused_with_the_next_step(network, daemon, script):
+@pytest.mark.parametrize(
+    ("daemon", "script", "first_call"),
+    [
+        (TODAY, TOO_OLD, ""),
+        (TOO_OLD, TODAY, ""),
+        (TOO_OLD, TODAY, "gossipd.config(lr=1.0)"),
+        (TOO_OLD, TODAY, "gossipd.run_folder(run='a')"),
+    ],
+)
+def test_an_older_script_or_daemon_is_refused_with_the_next_step(
+    network, daemon, script, first_call
+):
+    (network.folder / "train.py").write_text(f"import gossipd\n{first_call}\n{SCRIPT}")
     ann = network.daemon("ann", daemon, *network.write_job(5))
     _, errors = network.script(ann, script).communicate(timeout=LIMIT_S)
     refusal = errors.splitlines()[-1]
-    assert "is older than 0.8.0" in refusal
+    assert "is older than 0.9.0" in refusal
     assert "upgrade" in refusal

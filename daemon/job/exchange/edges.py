@@ -28,8 +28,7 @@ Rules kept here:
 - after a lost link, the exchange goes on over the next link. If a neighbour ends before the last
   `Have` has arrived, only one side adds its delta. This is rare and harmless;
 - some neighbours only give their message, and take nothing: neighbours on a one-way edge of the
-  graph, and in async jobs neighbours that speak an earlier protocol version. Then this peer alone
-  adds its delta.
+  graph. Then this peer alone adds its delta.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Tracks which release of gossipd each member runs, so that owners learn who has to upgrade.
 
-There are two sources. Each member announces its release, such as "0.8.0", in a signed notice on the
-topic PROGRAM. And a link shows the neighbour's protocol version, such as 25.
+There are two sources. Each member announces its release, such as "0.9.0", in a signed notice on the
+topic PROGRAM. And a link shows the neighbour's protocol version, such as 26.
 
 A peer refuses a job with a setting that it does not know, and its owner then sees no job. So the
 other peers tell their owners, by what they know of its version (`unknown_to`).
@@ -9,7 +9,7 @@ other peers tell their owners, by what they know of its version (`unknown_to`).
 Rules kept here:
 - a notice names the incarnation of its member. It is ignored once the member has a higher
   incarnation, because the member may have restarted with another release;
-- a notice is ignored unless its text is a release and an incarnation, such as "0.8.0 7".
+- a notice is ignored unless its text is a release and an incarnation, such as "0.9.0 7".
 """
 
 from __future__ import annotations
@@ -21,13 +21,10 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import Program
 from daemon.job.state.topics import PROGRAM
 from daemon.version import VERSION
-from gossipd.script.runs.config_values import is_scalar
 from learner.job.settings import Job
 from learner.schema import declared
 from overlay.wire.messages import OLDEST_RELEASE, OLDEST_VERSION
 
-DIRECTIONS_SINCE = 26  # the protocol version that added the "+" in `training.best_by`
-LISTS_SINCE = 26  # and the one that added lists and None in a script's config
 TOO_OLD = f"its gossipd is too old for this job, which needs an upgrade to {VERSION} or later"
 
 
@@ -43,11 +40,6 @@ def unknown_to(version: int, job: Job) -> list[str]:
         for choice, since in setting.values_since.items():
             if since > version and choice in used_values:
                 unknown.append(f"{setting.name}={choice}")
-    if version < DIRECTIONS_SINCE and job.training.best_by.startswith("+"):
-        unknown.append(f"training.best_by={job.training.best_by}")
-    if version < LISTS_SINCE:
-        config = job.experiment.config
-        unknown += [f"a list or None for {key}" for key in config if not is_scalar(config[key])]
     return unknown
 
 

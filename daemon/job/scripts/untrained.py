@@ -32,7 +32,6 @@ from daemon.job.scripts import tensor_questions
 from daemon.job.scripts.blinding import Blinder
 from daemon.job.scripts.tensor_questions import Forms
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import BLINDING_SINCE
 from daemon.job.state.notice_values import Untrained
 from daemon.job.state.topics import UNTRAINED
 from gossipd.printable import printable
@@ -96,8 +95,9 @@ class UntrainedCheck:
             return
         self._compared = inputs
         self._take_hashes(script)
-        for warning in self._gaps(script):
-            await self._tell("say", warning)
+        names = [TensorHash.parse(text).name for text in script.untrained_hashes]
+        if hidden := [name for name in names if self._is_hidden(name, script)]:
+            await self._tell("say", NOT_COMPARED.format(short_list(hidden), self._why_hidden))
 
         notices = self._notices.read(UNTRAINED, self._run)
         reference = self._reference(notices, leader)
@@ -211,22 +211,6 @@ class UntrainedCheck:
     def _is_hidden(self, name: str, script: ScriptTold) -> bool:
         is_common = is_exchanged(name, script.buffers) or name in self._frozen_names
         return bool(self._why_hidden) and not is_common
-
-    def _gaps(self, script: ScriptTold) -> list[str]:
-        """Say which tensors cannot be compared."""
-        local = self._local
-        names = [TensorHash.parse(text).name for text in script.untrained_hashes]
-        older = [
-            peer
-            for peer in local.members.ready & local.overlay.links.keys()
-            if local.overlay.version_of(peer) < BLINDING_SINCE
-        ]
-        if older:
-            cause = f"the gossipd of {local.names_of(older)} is older"
-            return [NOT_COMPARED.format(short_list([*names, *sorted(self._frozen_names)]), cause)]
-        if hidden := [name for name in names if self._is_hidden(name, script)]:
-            return [NOT_COMPARED.format(short_list(hidden), self._why_hidden)]
-        return []
 
 
 def _why_hidden(job: Job) -> str:

@@ -22,25 +22,20 @@ from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.sum_notes import GroupTerms, SumState
 from gossipd.inputs.preparation import BY_RECORD, SAME_INPUTS, WHOLE
 from gossipd.script.model.frozen import agree
-from learner.job.damping import UNDAMPED
-from learner.job.sections.plan import (
-    MAX_FIXED_ROUNDS,
-    STREAMING_SINCE,
-)
+from learner.job.damping import UNKNOWN
+from learner.job.sections.plan import MAX_FIXED_ROUNDS
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
 from learner.slices.history import MAX_MEMBERS, OUTSIDE, Count, Name, Seconds, Status
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
-from overlay.wire.codec import Codec, Packed, since
+from overlay.wire.codec import Codec, Packed
 
 MAX_NOTE_BYTES = 48 * 1024
 MAX_VERSION = 2**53 - 1
 MAX_NOTICE = 32_768
-BLINDING_SINCE = 26  # the protocol version from which small tensors are compared blinded
 # A prefix of `TrainState.facts` in a run that an earlier release began without comparing that
 # digest. Peers then mix their models even if their digests differ.
 LENIENT = "~"
-TRAINING_SINCE = 26  # the protocol version that added the fields `training`
 STATES = tuple(state.value for state in State)
 # Only neighbours see this state: the sender makes no progress, and rounds go on without it.
 STALLED = "stalled"
@@ -150,8 +145,8 @@ class TrainState(Packed, frozen=True, tag="train"):
     is_spent: bool = False
     fetched_bytes: int = 0
     first_sha256: str = ""
-    large_frozen: Annotated[str, since(BLINDING_SINCE)] = ""
-    training: Annotated[Count, since(TRAINING_SINCE)] = 0
+    large_frozen: str = ""
+    training: Count = 0
 
     def __post_init__(self) -> None:
         if self.state not in _STATE_BY_NAME:
@@ -259,8 +254,8 @@ class Announce(Packed, frozen=True, tag="round"):
     damping: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
     rate_share: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
     distance: Annotated[int, msgspec.Meta(ge=0, le=1000)] = 0
-    change_damping: Annotated[float, msgspec.Meta(ge=0)] = UNDAMPED
-    training: Annotated[Count, since(TRAINING_SINCE)] = 0
+    change_damping: Annotated[float, msgspec.Meta(ge=0)] = UNKNOWN
+    training: Count = 0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.lag)
@@ -348,9 +343,9 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     max_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
     min_rate: Annotated[float, msgspec.Meta(ge=0)] = 0.0
     wants_whole: bool = False
-    latency_s: Annotated[Seconds | None, since(STREAMING_SINCE)] = None
-    max_partners: Annotated[Count | None, since(STREAMING_SINCE)] = None
-    training: Annotated[Count, since(TRAINING_SINCE)] = 0
+    latency_s: Seconds | None = None
+    max_partners: Count | None = None
+    training: Count = 0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)

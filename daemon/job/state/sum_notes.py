@@ -14,14 +14,13 @@ from typing import Annotated
 
 import msgspec
 
-from learner.job.damping import UNDAMPED
+from learner.job.damping import UNKNOWN
 from learner.job.sections.plan import MAX_FIXED_ROUNDS
 from learner.protocol.sums import KEY_BYTES, MAX_TENSOR_EXPONENTS
-from overlay.wire.codec import Packed, since
+from overlay.wire.codec import Packed
 
 MAX_HEARD = 32  # the most members in `GroupTerms.hears`, from which a peer chooses a group
 MAX_EXPONENTS = 16
-TENSOR_EXPONENTS_SINCE = 26
 MAX_EXPONENT = 2048  # beyond the exponents of float64
 MAX_TEXT = 128
 MAX_TIME_S = 1e6
@@ -63,18 +62,18 @@ class Ready(Packed, frozen=True):
     - `steps_s`, `sum_s`: its usual times for a round's steps and for a sum; 0 if they are unknown,
       or the run has no plan (`daemon.job.exchange.sums.planner`).
     - `tensor_exponents`: the same as `exponents` for each large tensor
-      (`learner.exchange.sums.words`).
+      (`learner.exchange.sums.words`); None in an average.
     """
 
     key: bytes
     weight: float
     exponents: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_EXPONENTS)]
     counts: bool = True
-    damping: Annotated[float, msgspec.Meta(ge=0)] = UNDAMPED
+    damping: Annotated[float, msgspec.Meta(ge=0)] = UNKNOWN
     max_span: Annotated[int, msgspec.Meta(ge=1, le=MAX_FIXED_ROUNDS)] = 1
     steps_s: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIME_S)] = 0.0
     sum_s: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIME_S)] = 0.0
-    tensor_exponents: Annotated[TensorExponents | None, since(TENSOR_EXPONENTS_SINCE)] = None
+    tensor_exponents: TensorExponents | None = None
 
     def __post_init__(self) -> None:
         if len(self.key) != KEY_BYTES:
@@ -88,7 +87,7 @@ class Ready(Packed, frozen=True):
 
     @property
     def summand(self) -> tuple[bytes, float, tuple[int, ...], bool]:
-        """The fields on which the sum depends. Members of all releases get them."""
+        """The fields that enter the sum's digest."""
         return self.key, self.weight, self.exponents, self.counts
 
 

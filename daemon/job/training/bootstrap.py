@@ -359,7 +359,7 @@ class Bootstrapper:
             earlier=earlier_rounds,
             fragment=fragment,
             is_last=is_last,
-            training=self._training_of(counts, round=newest_round),
+            training=training.possible(self._highest_credible(counts), round=newest_round),
         )
         try:
             reply, _ = await self._learner.call(command, Bootstrapped, payload)
@@ -369,13 +369,6 @@ class Bootstrapper:
         if len(self._fragments) == 1:
             self._on_fetched(tuple(models), models[min(models)].model)
         return tuple(models), command, reply
-
-    def _training_of(self, counts: Iterable[int], *, round: int) -> int:
-        """Return the count of the donors' average. An older release tells none. Its model has at
-        least one owner's rounds, and continues this peer's."""
-        claimed = self._highest_credible(counts)
-        at_least = max(round, self._local.progress.position.training)
-        return training.possible(claimed or at_least, round=round)
 
     def _highest_credible(self, claims: Iterable[int]) -> int:
         """Return the highest of the donors' claims, apart from the b highest, which may be lies."""

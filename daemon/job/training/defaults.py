@@ -51,7 +51,6 @@ class Choice:
     - `keys`: the settings of [algorithm] that gossipd has chosen.
     - `reason`: why the run does not use scaffold; '' if there is no such reason.
     - `script`: what the leader's script has reported about itself.
-    - `gives_way`: always false. 0.8.0 reads no choice without this key.
     - `plans`: true if models are sent as with the setting `plan.auto`.
     - `length`: what the leader's file says about a run's length. None from release 0.5.0, which
       does not send it.
@@ -63,7 +62,6 @@ class Choice:
     keys: tuple[str, ...] = ()
     reason: str = ""
     script: ScriptTraits = field(default_factory=ScriptTraits)
-    gives_way: bool = False
     plans: bool = False
     length: WrittenLength | None = None
     mixes_with_all: bool = False

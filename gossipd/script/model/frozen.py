@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     import torch
 
 # The names of two properties. The first has this module's hashes. The second has hashes of only a
-# few values of the tensors, which checkpoints and peers of 0.8.0 have too.
+# few values of the tensors, which older checkpoints have too.
 HASHES_PROPERTY = "frozen values"
 SAMPLES_PROPERTY = "frozen weights"
 # The number of values that are read at a time.

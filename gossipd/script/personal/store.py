@@ -116,7 +116,7 @@ class PersonalStore:
         """Return the stored values by the candidates' keys, and those to start from under ''."""
         named = self._tensors.named()
         if self._folder is None:
-            cause = "the daemon is older, or its data directory is out of reach"
+            cause = "the daemon's data directory is out of reach"
             self._say(UNSTORED.format(short_list([*named]), cause))
             return {}
         storable = self._storable()

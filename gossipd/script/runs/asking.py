@@ -56,15 +56,10 @@ def _call(target: Target, name: str, config: Config, experiment: int | None) -> 
         "config": config,
         "experiment": experiment,
         "fresh_after": fresh_after(),
+        "digest": own_digest(),
     }
     if start := os.environ.get(START):
         params["start"] = json.loads(start)
-    try:
-        return call(target, "script.find_run", params | {"digest": own_digest()})
-    except ControlError as error:
-        if not isinstance(error.data, dict) or error.data.get("kind") != "invalid_params":
-            raise
-    # A daemon of 0.8.0, which has not been restarted since the upgrade, takes no digest.
     return call(target, "script.find_run", params)
 
 

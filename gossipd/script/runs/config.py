@@ -314,7 +314,7 @@ def _await_experiment(target: Target, flag_values: Config) -> FoundConfig | None
             if error.exit_code == UNREACHABLE:
                 return None  # `attach` says so, unless the script trains alone
             if error.exit_code != TIMED_OUT:
-                raise refusal_for(error) from None
+                raise refusal_for(error, target) from None
             waiting.pause(str(error))
             continue
         if answer["is_refused"]:

@@ -52,11 +52,6 @@ def config_key(name: str) -> str:
     return name.replace("-", "_").replace(".", "_")
 
 
-def is_scalar(value: object) -> bool:
-    """Whether a value is neither a list nor None, so that the configs of 0.8.0 can have it."""
-    return isinstance(value, Scalar)
-
-
 def _why_no_value(value: object) -> str:
     if not isinstance(value, list):
         return "" if value is None else _why_no_scalar(value)

@@ -24,7 +24,6 @@ from gossipd.script.runs.config import (
 )
 from gossipd.script.runs.config_consent import confirm_keys
 from gossipd.script.runs.config_values import run_in_words, why_no_text
-from gossipd.script.runs.credentials import may_be_credential
 from gossipd.script.runs.old_daemon import refusal_for
 from gossipd.script.runs.run_length import JobFitter
 from gossipd.script.transport.handshake import Hello, Welcome
@@ -171,10 +170,7 @@ class RunRequest:
         the daemon rejects the job."""
         assert answer["job"] is not None
         uncorrected = hello.why_uncorrected
-        # A daemon of 0.8.0 does not know what its owner has allowed, and is asked in vain.
-        config = self._declared.values
-        doubtful_keys = [key for key in config if may_be_credential(key, config[key])]
-        confirm_keys(self._target, answer.get("unallowed_keys", doubtful_keys))
+        confirm_keys(self._target, answer["unallowed_keys"])
         try:
             self._fitter.submit(answer["job"], replaces=answer["run"], uncorrected=uncorrected)
         except ControlError as error:
@@ -191,7 +187,7 @@ class RunRequest:
             raise NotRunning(f"{error}, or set GOSSIPD_ALONE=1 to train without a network")
         if error.exit_code == TIMED_OUT:
             return Location(reason=str(error))
-        raise refusal_for(error)
+        raise refusal_for(error, self._target)
 
     def _fetch_if_missed(self, answer: FoundRun, hello: Hello) -> None:
         """Ask the daemon to fetch the run's final model, if this peer may lack it. Raises Refused.

@@ -105,7 +105,7 @@ def _own_key(target: Target, name: str) -> str:
         if error.exit_code == UNREACHABLE:
             hint = "or set GOSSIPD_ALONE=1 to train without a network"
             raise NotRunning(f"{error}, {hint}") from None
-        raise refusal_for(error) from None
+        raise refusal_for(error, target) from None
 
 
 def identify(target: Target, name: str) -> RunIdentity:

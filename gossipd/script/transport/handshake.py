@@ -1,7 +1,7 @@
 """Defines the first two messages of a connection: the script's hello, and the learner's welcome.
 
 The two ends may come from different releases. So a key that the reader does not know is ignored,
-and a missing key gives the field's default. An end before 0.8.0 is refused. Only this module knows
+and a missing key gives the field's default. An end before 0.9.0 is refused. Only this module knows
 the keys of these messages.
 """
 
@@ -20,7 +20,7 @@ Properties = dict[str, tuple[str, ...]]
 
 
 class TooOld(Exception):
-    """The other end has a release before 0.8.0."""
+    """The other end has a release before 0.9.0."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,8 +48,8 @@ class Hello:
     """Properties such as a vocabulary, which are compared only with peers that have them too."""
     frozen_hashes: tuple[str, ...] = ()
     """The hash of each whole frozen tensor."""
-    small_frozen_hashes: tuple[str, ...] | None = None
-    """Those of them that could be guessed, and so leave this peer only blinded; None in 0.8.0."""
+    small_frozen_hashes: tuple[str, ...] = ()
+    """Those of them that could be guessed, and so leave this peer only blinded."""
     untrained_hashes: tuple[str, ...] = ()
     """The hashes of its buffers and other tensors (`gossipd.script.model.untrained`)."""
     has_grown: bool = False
@@ -87,13 +87,13 @@ class Hello:
     @classmethod
     def from_message(cls, message: Message) -> Hello:
         """Raises TooOld, or ValueError, which names the key that is missing or malformed."""
-        if "best" not in message:
+        if "came_trained" not in message:
             raise TooOld
         return cls(**_read(cls, _HELLO_KEYS, message))
 
     def to_message(self) -> Message:
         """Return the fields under their keys on the wire."""
-        return _write(self, _HELLO_KEYS) | _SCRIPT_FEATURES
+        return _write(self, _HELLO_KEYS)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -130,13 +130,14 @@ class Welcome:
     @classmethod
     def from_message(cls, message: Message) -> Welcome:
         """Raises TooOld, or ValueError, which names the key that is missing or malformed."""
-        if "chooses" not in message:
+        if "personal_folder" not in message:
             raise TooOld
         return cls(**_read(cls, _WELCOME_KEYS, message))
 
     def to_message(self) -> Message:
         """Return the fields under their keys on the wire."""
-        return _write(self, _WELCOME_KEYS) | _LEARNER_FEATURES
+        # A script of 0.9.0 refuses a welcome without this key.
+        return _write(self, _WELCOME_KEYS) | {"chooses": True}
 
 
 def to_properties(lists: Mapping[str, Sequence[Any]]) -> Properties:
@@ -204,9 +205,6 @@ _WELCOME_KEYS: _Keys = {
     "missed": ("is_from_neighbour", bool),
     "folders": ("accepts_folder", bool),
 }
-# An end of 0.8.0 uses these features only if the other end announces them.
-_SCRIPT_FEATURES = dict.fromkeys(("named_segments", "real_steps"), True)
-_LEARNER_FEATURES = dict.fromkeys(("ends", "grows", "compares", "meanings", "chooses"), True)
 
 
 def _read(message_type: type[Hello | Welcome], keys: _Keys, message: Message) -> dict[str, Any]:
@@ -229,5 +227,4 @@ def _read(message_type: type[Hello | Welcome], keys: _Keys, message: Message) ->
 
 
 def _write(greeting: Hello | Welcome, keys: _Keys) -> Message:
-    values = {key: getattr(greeting, name) for key, (name, _) in keys.items()}
-    return {key: value for key, value in values.items() if value is not None}
+    return {key: getattr(greeting, name) for key, (name, _) in keys.items()}

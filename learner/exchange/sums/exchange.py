@@ -209,7 +209,7 @@ class SumExchange:
                 case sums.OpenSum():
                     reply_type = sums.SumOpened
                     slices = self._in_group_order(round.slice, round, update, payload)
-                    masked_sum.check_slices(slices, self._words.for_group(round.group))
+                    masked_sum.check_slices(slices, self._words)
                     round.slices = slices
                     return sums.SumOpened(), NO_PAYLOAD
                 case _:
@@ -276,7 +276,6 @@ class SumExchange:
             is_held_back,
             self._max_span(round),
             update.tensor_exponents,
-            self._words.coarse.size_bytes,
         )
 
     def _max_span(self, round: _Round) -> int:
@@ -299,7 +298,7 @@ class SumExchange:
         context = masked_sum.context_of(command.run, command.round, digest)
         # The group is not checked before `update.mask`, so limit the size of the buffer.
         members = min(max(1, len(group)), MAX_MEMBERS)
-        payload = self._pool.allocate(members * self._words.for_group(group).slice_bytes(members))
+        payload = self._pool.allocate(members * self._words.slice_bytes(members))
         shares = update.mask(group, context, np.frombuffer(payload, np.uint8).reshape(members, -1))
         # Before any share is sent, `add` raises SumFailed if an update within `distance` of this
         # one was in a sum with other members. The distance is 0 if updates cannot repeat.
@@ -314,12 +313,11 @@ class SumExchange:
         return this peer's slice. Raises SumFailed.
         """
         shares = self._in_group_order(round.share, round, update, payload)
-        words = self._words.for_group(round.group)
-        slice_buffer = self._pool.allocate(words.slice_bytes(len(shares)))
+        slice_buffer = self._pool.allocate(self._words.slice_bytes(len(shares)))
         own_index = update.place_in(round.group)
         out = np.frombuffer(slice_buffer, np.uint8)
         round.share = None
-        round.slice = masked_sum.add_shares(shares, own_index, words, out)
+        round.slice = masked_sum.add_shares(shares, own_index, self._words, out)
         return slice_buffer
 
     def _in_group_order(

@@ -113,7 +113,7 @@ class Update:
         members = len(group)
         streams = _streams(secret, group, own_index, context)
         del secret
-        layout = self._words.for_group(group)
+        layout = self._words
         factors = self._factors(group)
         if out is None:
             out = np.empty((members, layout.slice_bytes(members)), np.uint8)
@@ -159,7 +159,7 @@ class Update:
             mixed[gradient_indices] = fraction_with_gradients * self._message[gradient_indices]
             return
         factors = self._factors(group)
-        for run in self._words.for_group(group).runs:
+        for run in self._words.runs:
             if run.kind != GRADIENTS or run.has_remainders or run.depth:
                 continue
             factor = factors[run.scale]
@@ -176,7 +176,7 @@ class Update:
         """
         weight = Fraction(group[self.place_in(group)].weight)
         weight_fraction = float(weight / sum(Fraction(term.weight) for term in group))
-        words = self._words.for_group(group)
+        words = self._words
         factors = [weight_fraction / unit for unit in words.units(group)]
         if words.has_gradient_section and not _sums_gradients(group):
             for scale, stretch in enumerate(words.scales):
@@ -204,8 +204,7 @@ class Update:
     def place_in(self, group: Sequence[Term]) -> int:
         """Return the index of this update's term in the group. Raises SumFailed without one."""
         for number, term in enumerate(group):
-            has_own_tensors = term.tensor_exponents in (None, self.tensor_exponents)
-            if (term.key, tuple(term.exponents)) == (self.key, self.exponents) and has_own_tensors:
+            if term == self.term(term.member, term.weight):
                 return number
         raise SumFailed("the group does not have this peer's key and exponents")
 
@@ -269,6 +268,8 @@ def check_group(group: Sequence[Term], *, kinds: int = 2) -> None:
             for exponent in (*term.exponents, *(term.tensor_exponents or ()))
         ):
             raise SumFailed("a member's exponent is out of range")
+    if len({len(term.tensor_exponents or ()) for term in group}) > 1:
+        raise SumFailed("the members have exponents for different numbers of tensors")
     if min(len({term.key for term in group}), len({term.member for term in group})) < len(group):
         raise SumFailed("a member or a key is in the group twice")
 
@@ -282,8 +283,7 @@ def _streams(
     # The masks depend on a hash of the context and of the whole group. So they cancel only if all
     # members agree on all of it.
     terms = [(term.member, term.key, float(term.weight), term.exponents) for term in group]
-    tensor_exponents = [term.tensor_exponents for term in group]
-    of_tensors = tensor_exponents if sums.is_fine(tensor_exponents) else []
+    of_tensors = [term.tensor_exponents for term in group if term.tensor_exponents is not None]
     sum_id = hashlib.sha256(msgpack.packb([context, terms, *of_tensors])).digest()
     try:
         streams = mask_streams(secret, [term.key for term in group], own, sum_id)
@@ -323,7 +323,6 @@ def add_mean(
 ) -> None:
     """Write the joint model plus the group's mean update to `out`, which may be `joint`. Raises
     SumFailed, before it changes anything."""
-    words = words.for_group(group)
     check_slices(slices, words)
     units = words.units(group)
     scratch = np.empty(PIECE, np.float32)

@@ -19,8 +19,7 @@ section would round a tensor away whose values are far smaller than another's. S
 - buffers may be statistics of features with very unequal scales, and of their squares. So if they
   are few, they are *precise*: each has several remainders, and is computed in float64.
 
-A layout without `tensors` is *coarse*: it has only the sections' units. Averages use it, and so do
-groups with a member of release 0.8.0.
+A layout without `tensors` is *coarse*: it has only the sections' units. Averages use it.
 """
 
 from __future__ import annotations
@@ -95,15 +94,6 @@ class Words:
     def slice_bytes(self, members: int) -> int:
         """Return the size of each share and each slice."""
         return sums.slice_bytes(self.size_bytes, members)
-
-    @cached_property
-    def coarse(self) -> Words:
-        return replace(self, tensors=None)
-
-    def for_group(self, group: Sequence[Term]) -> Words:
-        """Return the layout that all members of a group know."""
-        is_fine = sums.is_fine([term.tensor_exponents for term in group])
-        return self if is_fine else self.coarse
 
     @cached_property
     def sections(self) -> list[Stretch]:

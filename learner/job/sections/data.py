@@ -122,7 +122,6 @@ class Data:
         minimum=0,
         maximum=preparations.NEWEST,
         since=18,
-        values_since={preparations.CHECKED: 26},
     )
 
     @property

@@ -9,10 +9,8 @@ from typing import Any
 from gossipd.script.runs.config_values import run_in_words, why_no_config, why_no_text
 from learner.schema import Problem, setting
 
-# The protocol versions that have added the section, and parents and offers.
+# The protocol version that has added the section.
 EXPERIMENTS_SINCE = 21
-PARENTS_SINCE = 26
-OFFERS_SINCE = 26
 VERSION_ID = "[0-9]{1,20}-[0-9a-f]{16}"
 SHA256 = "[0-9a-f]{64}"
 
@@ -32,17 +30,15 @@ class Experiment:
     )
     config: dict[str, Any] = setting({}, "the values of gossipd.config", since=EXPERIMENTS_SINCE)
     run: str = setting("", "the name in gossipd.attach(run=…)", since=EXPERIMENTS_SINCE)
-    parent: str = setting(
-        "", "the id of the run from whose model this one begins", since=PARENTS_SINCE
-    )
+    parent: str = setting("", "the id of the run from whose model this one begins", since=26)
     parent_best: bool = setting(
-        False, "whether that is its best model, and not its last one", since=PARENTS_SINCE
+        False, "whether that is its best model, and not its last one", since=26
     )
-    parent_sha256: str = setting("", "the hash of that model", since=PARENTS_SINCE)
+    parent_sha256: str = setting("", "the hash of that model", since=26)
     script: str = setting(
         "",
         "the SHA-256 of the script that the leader offers",
-        since=OFFERS_SINCE,
+        since=26,
         continues=True,
     )
 

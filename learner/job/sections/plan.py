@@ -12,7 +12,6 @@ MAX_FIXED_ROUNDS = 100
 # half of all steps with two fragments.
 MIN_FRAGMENTS = 3
 MAX_FRAGMENTS = 8
-STREAMING_SINCE = 26  # the protocol version
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +57,7 @@ class PlanSettings:
         " exchange",
         minimum=1,
         maximum=MAX_FRAGMENTS,
-        since=STREAMING_SINCE,
+        since=26,
         continues=True,
     )
 

@@ -17,8 +17,9 @@ from daemon.job.state.messages import JobOffer, Proof
 from daemon.version import VERSION
 from gossipd.inputs.preparation import CHECKED
 from gossipd.messages import Message
-from learner.job.settings import Privacy
-from overlay.wire.messages import OLDEST_RELEASE, OLDEST_VERSION
+from learner.job.settings import Job, Privacy
+from learner.schema import declared
+from overlay.wire.messages import OLDEST_RELEASE, OLDEST_VERSION, PROTOCOL_VERSION
 from tests.daemon.test_session import linked, training
 
 NEEDS = (
@@ -28,8 +29,15 @@ NEEDS = (
 
 
 @pytest.fixture
-def job(small_job):
-    """With a value that the last release does not know."""
+def job(small_job, monkeypatch):
+    """With a value that is declared as unknown to the last release."""
+    settings = [
+        dataclasses.replace(setting, values_since={CHECKED: PROTOCOL_VERSION})
+        if setting.name == "data.preparation"
+        else setting
+        for setting in declared(Job)
+    ]
+    monkeypatch.setattr(member_versions, "declared", lambda cls: settings)
     data = dataclasses.replace(small_job.data, preparation=CHECKED)
     return training(dataclasses.replace(small_job, data=data), min_peers=2)
 

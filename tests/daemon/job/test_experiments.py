@@ -7,7 +7,6 @@ import pytest
 
 from daemon.job.members import Members, Network, Reports, members_of
 from daemon.job.posting.consent import Approval
-from daemon.job.posting.member_versions import unknown_to
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.privacy.ancestors import ancestors
 from daemon.job.scripts.experiments import template_digest
@@ -143,8 +142,3 @@ def test_the_budget_of_a_run_counts_its_parents_even_if_their_models_came_from_a
 def test_only_a_run_with_a_parent_may_have_no_rounds():
     with pytest.raises(SchemaError, match=r"training\.rounds: must be at least 1"):
         run_of(training={"rounds": 0})
-
-
-@pytest.mark.parametrize(("value", "is_known"), [(1, True), (None, False), (["q"], False)])
-def test_the_last_release_cannot_read_a_list_or_none(value, is_known):
-    assert (unknown_to(25, run_of(config={"targets": value})) == []) is is_known

@@ -178,12 +178,14 @@ def test_a_job_that_cannot_have_experiments_is_named(daemon):
         gossipd.config(lr=0.01)
 
 
-def test_a_daemon_of_an_earlier_release_is_named(monkeypatch):
+@pytest.mark.parametrize(("version", "reason"), [("0.8.0", "too old"), ("0.10.0", "no such")])
+def test_a_daemon_of_an_earlier_release_is_named(monkeypatch, version, reason):
     def refuse(*_):
-        raise ControlError(1, "no such method", {"kind": "method_not_found"})
+        raise ControlError(1, "no such parameter", {"kind": "invalid_params"})
 
     monkeypatch.setattr(module, "call", refuse)
-    with pytest.raises(gossipd.Refused, match="too old"):
+    monkeypatch.setattr("gossipd.script.runs.old_daemon.call", lambda *_: {"version": version})
+    with pytest.raises(gossipd.Refused, match=reason):
         gossipd.config(lr=0.01)
 
 

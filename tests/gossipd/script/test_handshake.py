@@ -24,14 +24,12 @@ HELLO = {
     "processes": 2,
     "pid": 7,
     "rate": 0.25,
-    "real_steps": True,
     "facts": {"classes": ["cat", "dog"]},
     "frozen": ["base float32 0a 0b 1 1"],
     "small_frozen": [],
     "meaning": {"r": ["8"]},
     "by_clock": True,
     "uncorrected": "",
-    "named_segments": True,
     "nesterov": False,
     "run": "2-0123456789abcdef",
     "run_finished": False,
@@ -47,10 +45,6 @@ WELCOME = {
     "parts": 4,
     "buffers": True,
     "starts": False,
-    "ends": True,
-    "grows": True,
-    "compares": True,
-    "meanings": True,
     "folders": True,
     "chooses": True,
     "segment_names": ["model", "sent"],
@@ -68,28 +62,22 @@ WELCOME = {
 def test_every_field_keeps_its_key_and_unknown_keys_are_ignored(record_type, message):
     record = record_type.from_message(message | {"of_a_later_release": 1})
     assert json.loads(json.dumps(record.to_message())) == message
-    features = {"named_segments", "real_steps", "ends", "grows", "compares", "meanings", "chooses"}
-    assert len(dataclasses.fields(record)) == len(message.keys() - features)
+    assert len(dataclasses.fields(record)) == len(message.keys() - {"chooses"})
 
 
 def without(message, *keys):
     return {key: value for key, value in message.items() if key not in keys}
 
 
-def test_the_last_release_lacks_only_optional_keys():
-    assert read_hello(without(HELLO, "small_frozen", "came_trained")).small_frozen_hashes is None
-    assert not Welcome.from_message(without(WELCOME, "personal_folder")).personal_folder
-
-
 def test_a_welcome_before_the_last_release_is_refused():
     with pytest.raises(TooOld):
-        Welcome.from_message(without(WELCOME, "chooses"))
+        Welcome.from_message(without(WELCOME, "personal_folder"))
 
 
 @pytest.mark.parametrize(
     ("message", "reason"),
     [
-        (without(HELLO, "best"), "older than 0.8.0"),
+        (without(HELLO, "came_trained"), "older than 0.9.0"),
         (without(HELLO, "parameters"), "malformed: 'parameters' is missing"),
         (HELLO | {"parameters": ["weight"]}, "malformed: 'parameters' cannot be"),
         (HELLO | {"samples": "many"}, "malformed: 'samples' cannot be 'many'"),

@@ -35,7 +35,7 @@ class Daemon:
                 "round": round,
                 "neighbour_states": {str(at): {"round": at, "run": run} for at in others},
             },
-            "node.info": {"peer": ME, "version": "0.8.0"},
+            "node.info": {"peer": ME, "version": "0.9.0"},
         }
         self.refuses, self.submitted = refuses, None
         self.submissions = []
@@ -96,8 +96,8 @@ def test_nobody_else_does(monkeypatch, capsys, daemon):
 
 def test_a_daemon_before_the_last_release_keeps_its_job(monkeypatch):
     daemon = Daemon()
-    daemon.answers["node.info"]["version"] = "0.7.0"
-    with pytest.raises(Refused, match=r"older than 0\.8\.0.*upgrade it"):
+    daemon.answers["node.info"]["version"] = "0.8.0"
+    with pytest.raises(Refused, match=r"older than 0\.9\.0.*upgrade it"):
         daemon.planned(monkeypatch, 600)
     assert not daemon.submissions
 

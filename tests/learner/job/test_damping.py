@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from learner.job.damping import UNDAMPED, UNKNOWN, agreed
+from learner.job.damping import UNKNOWN, agreed
 
 pytestmark = pytest.mark.quick
 
@@ -15,10 +15,9 @@ pytestmark = pytest.mark.quick
         ([0.5, 1.0], 0.75),
         ([UNKNOWN, 0.2], 0.2),
         ([UNKNOWN, UNKNOWN], UNKNOWN),
-        ([0.2, UNKNOWN, UNDAMPED], UNDAMPED),
     ],
 )
-def test_a_joiner_follows_its_partners_and_an_older_partner_ends_the_damping(announced, expected):
+def test_a_joiner_follows_its_partners(announced, expected):
     assert agreed(announced) == expected
 
 

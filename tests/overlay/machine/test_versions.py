@@ -22,7 +22,7 @@ def greeting(member, version, oldest):
 
 @pytest.mark.parametrize(
     ("theirs", "link"),
-    [(25, 25), (26, 26), (99, PROTOCOL_VERSION), (-1, OLDEST_VERSION)],
+    [(26, 26), (27, 27), (99, PROTOCOL_VERSION), (-1, OLDEST_VERSION)],
 )
 def test_a_link_speaks_the_lower_of_both_versions(theirs, link):
     assert common_version(theirs) == link
@@ -32,7 +32,7 @@ def test_a_link_speaks_the_lower_of_both_versions(theirs, link):
     ("version", "oldest", "older"),
     [
         (5, 0, "bob to 0.9.0 or later"),
-        (24, 12, "bob to 0.9.0 or later"),
+        (25, 12, "bob to 0.9.0 or later"),
         (99, 98, "ann"),
         (99, 0, "ann"),
     ],
@@ -45,7 +45,7 @@ def test_a_refusal_names_both_peers_and_the_one_to_upgrade(member, version, olde
     assert read_versions(reason) == (OLDEST_VERSION, PROTOCOL_VERSION)
 
 
-@pytest.mark.parametrize(("version", "oldest"), [(25, 12), (26, 25), (99, 26)])
+@pytest.mark.parametrize(("version", "oldest"), [(26, 25), (27, 26), (99, 27)])
 def test_peers_with_a_common_version_do_not_refuse_each_other(member, version, oldest):
     assert version_refusal(greeting(member, version, oldest), member(0)) is None
 

@@ -3,7 +3,6 @@ import random
 import zlib
 from contextlib import asynccontextmanager
 
-import msgpack
 import pytest
 import trio
 
@@ -403,7 +402,6 @@ def test_the_messages_of_a_transfer(run, joined, has_checksums, expected):
             assert (await link.fetch("job", "model", 1, check=fits))[1] == b"abc"
             await trio.testing.wait_all_tasks_blocked()
             assert [type(DATA.decode(data)) for data in seen] == expected
-            assert msgpack.unpackb(seen[0])[5] is True  # 0.8.0 waits without `at_once`
             assert not server._uploads
 
     run(main)

@@ -7,8 +7,7 @@ Rules kept here:
   stalled, paused or silent member, or one with a line that is too slow, stops no other;
 - a member that a neighbour has blocked is not working, so that its changes enter no mean;
 - no member is left out while a pause holds the job: the order to pause or resume reaches the
-  members at different times, and no round could follow anyway;
-- no history streams beside a member with protocol 25, which could not read its entries.
+  members at different times, and no round could follow anyway.
 """
 
 from __future__ import annotations
@@ -23,9 +22,8 @@ from daemon.job.exchange.sliced.transfers import Transfers
 from daemon.job.life import State
 from daemon.job.state.messages import InHistory, TrainState
 from daemon.job.state.waiting import MIN_PATIENCE_S, SILENT_S
-from learner.job.sections.plan import STREAMING_SINCE
 from learner.slices import events
-from learner.slices.history import MAX_ENTRIES, MAX_MEMBERS, OUTSIDE, Status
+from learner.slices.history import MAX_MEMBERS, OUTSIDE, Status
 from learner.slices.kept_entries import ENTRIES_FOR_ABSENT
 from learner.slices.machine import Machine
 from learner.slices.succession import Terms
@@ -54,21 +52,9 @@ class Driver:
         # The last note to each neighbour that has got any; None if a lost link may have dropped it.
         self._told: dict[str, InHistory | None] = {}
         self._told_steps: dict[str, int] = {}  # how many of its steps that note had
-        self._before_streaming: set[str] = set()  # the members whose last link had protocol 25
         self._note = InHistory(setup.run)
         self._is_watching = False
         self._stepped = trio.lowlevel.ParkingLot()
-
-    @property
-    def may_stream(self) -> bool:
-        """Whether all members that may take part can read a streamed entry."""
-        overlay = self._local.overlay
-        self._before_streaming -= overlay.links.keys()
-        self._before_streaming |= {
-            peer for peer in overlay.links if overlay.version_of(peer) < STREAMING_SINCE
-        }
-        entries = map(overlay.members.get, filter(overlay.members.is_live, self._before_streaming))
-        return not any(entry is not None and entry.learner for entry in entries)
 
     def handle(self, event: events.Event) -> None:
         """Pass an event to the machine, and start or end the transfers that it asks for."""
@@ -220,6 +206,4 @@ class Driver:
     def _steps_for(self, peer: str) -> int:
         """Count the last steps of this peer's status that a neighbour gets."""
         note = self._local.view.history(peer)
-        count = self._note.status.steps_needed_by(OUTSIDE if note is None else note.status)
-        is_limited = self._local.overlay.version_of(peer) < STREAMING_SINCE
-        return min(count, MAX_ENTRIES) if is_limited else count
+        return self._note.status.steps_needed_by(OUTSIDE if note is None else note.status)

@@ -105,7 +105,7 @@ class SlicedExchange(Exchange):
     def latency_s(self) -> float | None:
         """As in `Report`."""
         can_stream = self._terms.can_stream and self._times.can_stream
-        return self._entry_times.latency_s() if can_stream and self._driver.may_stream else None
+        return self._entry_times.latency_s() if can_stream else None
 
     @property
     def turn(self) -> Turn:

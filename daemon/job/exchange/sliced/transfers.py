@@ -33,7 +33,6 @@ from daemon.job.state import waiting
 from daemon.job.state.trust import LAYOUT, SIZE
 from gossipd.quantities import progress_in_words
 from learner.job.plans import max_span
-from learner.job.sections.plan import STREAMING_SINCE
 from learner.protocol.channel import Buffer
 from learner.protocol.slices import GiveJointState, JointStateMoved
 from learner.slices import codec, events
@@ -47,7 +46,6 @@ from learner.slices.history import (
     ResultHeader,
     digest_of,
     encode,
-    fragments_in,
 )
 from learner.slices.machine import Machine
 from learner.slices.succession import Terms
@@ -297,16 +295,10 @@ class Transfers:
                 result = machine.result(digest, int(number))
                 return None if result is None else self._blob_of(result)
             case [kind, digest] if kind == STATE:
-                if (head := machine.head_to_give) is None or not self._can_read(name, head):
+                if (head := machine.head_to_give) is None:
                     return None
                 return await self._state(head, has_state=JointState.is_known(head, digest))
         raise FetchFailed(f"there is no stream {' '.join(words)[:20]!r}")
-
-    def _can_read(self, name: str, head: Head) -> bool:
-        """A neighbour with protocol 25 waits until the history no longer streams."""
-        is_streamed = head.stream is not None or len(fragments_in(head.state)) > 1
-        version = self._local.overlay.version_of(self.id_of(name))
-        return version >= STREAMING_SINCE or not is_streamed
 
     def _blob_of(self, result: Result) -> Blob:
         if self._last_served is None or self._last_served[0] is not result:

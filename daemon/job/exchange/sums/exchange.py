@@ -185,8 +185,7 @@ class SumExchange(Exchange):
             number=number,
             key=offered.key,
             sizes={
-                commands.slice_bytes(message_bytes, members)
-                for message_bytes in (self._setup.configured.message_bytes, offered.coarse_bytes)
+                commands.slice_bytes(self._setup.configured.message_bytes, members)
                 for members in range(MIN_MEMBERS, MAX_MEMBERS + 1)
             },
             on_event=driver.handle,
@@ -280,8 +279,7 @@ class SumExchange(Exchange):
         # Check the group against the owner's approval before anything is masked.
         if problem := self._close_approval(mask, repeats=bool(offered.repeats)):
             return problem
-        is_fine = commands.is_fine([ready.tensor_exponents for ready in mask.members.values()])
-        message_bytes = self._setup.configured.message_bytes if is_fine else offered.coarse_bytes
+        message_bytes = self._setup.configured.message_bytes
         incoming.on_group(mask, commands.slice_bytes(message_bytes, len(mask.members)))
         masked_at = trio.current_time()
 

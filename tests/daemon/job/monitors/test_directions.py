@@ -6,7 +6,6 @@ import pytest
 
 from daemon.job.monitors.choice import score
 from daemon.job.posting.board import JobRejected
-from daemon.job.posting.member_versions import unknown_to
 from daemon.job.state.round_result import RoundResult
 from learner.job.reading import job_from_table
 from learner.schema import SchemaError
@@ -39,11 +38,6 @@ async def test_a_stored_job_without_a_sign_can_still_be_changed(peers):
         changed = replace(stored, training=replace(stored.training, min_peers=1))
         assert (await ann.job.submit(changed)).job.training.best_by == "reward"
         assert ann.job.templates.current().training.best_by == "reward"
-
-
-def test_a_release_that_cannot_read_the_plus_is_named():
-    assert "training.best_by=+reward" in unknown_to(25, job_by("+reward"))
-    assert unknown_to(26, job_by("+reward")) == []
 
 
 def test_a_built_in_job_refuses_the_wrong_sign():

@@ -72,7 +72,7 @@ async def test_a_notice_without_its_job_signature_is_dropped_in_every_job(peers)
         for topic in TOPICS:
             notice = unbound(a.job.notices.signed(topic, WITHDRAWN))
             for job in (b.job, added(b)):
-                job.notices.on_note(a.id, notice)  # no WireError: 0.8.0 passes such notices on
+                job.notices.on_note(a.id, notice)  # no WireError: it may be a stored one
                 assert job.notices.table.get(notice.key) != notice
 
 

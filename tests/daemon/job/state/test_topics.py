@@ -12,7 +12,7 @@ A = "a" * 64
 B = "b" * 64
 NO_CHOICE = (
     '{"keys": [], "reason": "", "script": {"uncorrected": "", "has_samples": false},'
-    ' "gives_way": false, "plans": false}'
+    ' "plans": false}'
 )
 
 

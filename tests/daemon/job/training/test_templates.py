@@ -244,7 +244,7 @@ async def test_a_named_algorithm_or_length_of_a_round_keeps_the_plan(peers, tabl
         assert await planned(ann, 20) == (5, 4)
         shown = await ann.call("job.show")
         assert shown["has_plan"] is shown["mixes_with_all"] is is_planned
-        assert "plan" not in ann.job.posted.job.to_json()  # 0.8.0 reads it from the choice
+        assert "plan" not in ann.job.posted.job.to_json()  # the choice has it
 
 
 @pytest.mark.parametrize("off", [{"plan": {"auto": False}}, {"gossip": {"wire": "fp32"}}], ids=str)

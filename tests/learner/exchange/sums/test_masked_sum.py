@@ -170,7 +170,7 @@ def test_each_tensor_keeps_its_precision_beside_far_larger_ones(bits, members):
     mean, mixed = sum_with_gradients(messages, words)
     assert (abs(mean - messages.mean(0)) / scales).max() < members * 2.0**-11
     assert (abs(mixed - messages.mean(0)) / scales).max() < members * 2.0**-11
-    coarse, _ = sum_with_gradients(messages, words.coarse)
+    coarse, _ = sum_with_gradients(messages, dataclasses.replace(words, tensors=None))
     assert (abs(coarse - messages.mean(0)) / scales).max() > 0.3
 
 
@@ -197,20 +197,15 @@ def test_no_exponent_is_that_of_a_small_tensor():
     assert told == {((1, 1), (1,))}
 
 
-def test_a_member_without_exponents_for_tensors_makes_the_sum_coarse():
+def test_a_member_without_exponents_for_tensors_cannot_make_the_sum_coarse():
     words = Words(LARGE + 2, tensors=(LARGE, 2))
     messages = np.random.default_rng(4).normal(size=(3, words.values)).astype(np.float32)
     joint = np.zeros(words.values, np.float32)
-    layouts = (words, words, words.coarse)
+    layouts = (words, words, dataclasses.replace(words, tensors=None))
     updates = [Update(message, joint, own) for message, own in zip(messages, layouts, strict=True)]
     group = [update.term(str(at)) for at, update in enumerate(updates)]
-    shares = [update.mask(group, b"") for update in updates]
-    slices = [
-        masked_sum.add_shares([row[at] for row in shares], at, words.coarse) for at in range(3)
-    ]
-    mean = np.empty_like(joint)
-    masked_sum.add_mean(joint, slices, group, words, mean)
-    np.testing.assert_array_equal(mean, next_joint(messages, joint, words.coarse))
+    with pytest.raises(masked_sum.SumFailed, match="different numbers of tensors"):
+        updates[0].mask(group, b"")
 
 
 def test_the_exponents_of_very_many_tensors_fit_into_a_note():

@@ -75,7 +75,7 @@ def test_frozen_weights_stay_as_they_are(members, trained):
     layout, before = group[0].trainer.layout, group[0].x
     run_round(group, 1)
     sent = layout.dimension - layout.fixed
-    assert group[0].offer.coarse_bytes == 4 * sent < 4 * layout.dimension
+    assert len(group[0].snapshot(1)) == sent < layout.dimension
     assert torch.equal(group[1].x[sent:], before[sent:])
     assert torch.equal(group[1].x, group[0].x)
     assert not torch.equal(group[0].x, before)

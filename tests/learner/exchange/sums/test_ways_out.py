@@ -106,7 +106,7 @@ def test_personal_layers_stay_at_home_and_in_the_owners_checkpoints(members, nam
     member, own, at_home = group[0], group[0].x, group[0].trainer.layout.personal
     assert len({one.digest() for one in group}) == 1
     assert torch.equal(member.snapshot(1), group[1].snapshot(1))
-    assert len(member.snapshot(1)) == member.offer.coarse_bytes // 4 < len(own)
+    assert len(member.snapshot(1)) == member.algorithm.fragments.values < len(own)
     assert not torch.equal(*(fragments.take(one.x[None], at_home) for one in group[:2]))
     member.train(2)
     member.ask(messages.SaveCheckpoint())
