@@ -96,7 +96,7 @@ class Learners:
 
     def time(self, *, owners: int, exchanges: int, threads: int = 1) -> list[Times]:
         """Return one owner's time to encode, reduce, apply and hash in each of some exchanges."""
-        part_count = count_parts(self._peers[0].joint.arithmetic.weight_count)
+        part_count = count_parts(self._peers[0].joint.view.weight_count)
         parts = tuple(part % owners for part in range(part_count))
         self._exchange(parts, owners, threads)  # the first one touches new memory
         return [self._exchange(parts, owners, threads) for _ in range(exchanges)]

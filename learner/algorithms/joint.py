@@ -35,11 +35,12 @@ import xxhash
 from numpy.typing import NDArray
 from torch import Tensor
 
-from learner.algorithms.base import Algorithm
-from learner.algorithms.scaffold import Scaffold, ScaffoldRound, sample_of
 from learner.algorithms.scaffold_gains import Gains
 from learner.algorithms.scaffold_passes import CAP, KEPT, Vectors
-from learner.algorithms.scaffold_state import OwnState, RoundWithState, SharedState
+from learner.algorithms.scaffold_rule import ScaffoldRule, sample_of
+from learner.algorithms.scaffold_state import OwnState, SharedState
+from learner.algorithms.views import ModelView
+from learner.job.algorithms import SCAFFOLD
 from learner.job.fields import Field
 from learner.kernels.blocks import ZEROS, Block, Blocks, Floats, Halves, even_cuts
 from learner.kernels.loading import kernels
@@ -113,11 +114,14 @@ def _beta_of(state: SharedState) -> float:
     return 0.0 if state.beta is None else float(state.beta)
 
 
-class JointRound(RoundWithState):
-    """The joint rounds of `dpsgd`, for one peer."""
+class JointRound:
+    """The joint rounds of `dpsgd`, for one peer. All state is in the view."""
 
-    # Only for a fragment: the slice of each part. Parts of one slice then share their blocks.
-    parts: Sequence[int] = ()
+    def __init__(self, view: ModelView, parts: Sequence[int] = ()) -> None:
+        """`parts` is only for a fragment, and has the slice of each part. Parts of one slice then
+        share their blocks."""
+        self.view = view
+        self.parts = parts
 
     @cached_property
     def blocks(self) -> Blocks:
@@ -126,23 +130,25 @@ class JointRound(RoundWithState):
         if self.parts:
             slices = pairwise(islice(cycle(self.parts), len(cuts)))
             cuts = [cut for cut, pair in zip(cuts[1:], slices, strict=True) if pair[0] != pair[1]]
-        return Blocks(self.tensor_sizes, cuts)
+        return Blocks(self.view.tensor_sizes, cuts)
 
     @cached_property
     def cuts(self) -> list[int]:
         """Where the weights change from one part of the model to the next (`learner.slices`)."""
-        return even_cuts(self.weight_count, len(self.parts) or count_parts(self.weight_count))
+        return even_cuts(
+            self.view.weight_count, len(self.parts) or count_parts(self.view.weight_count)
+        )
 
     def own_weights(self) -> Callable[[Block], Floats]:
         """Return a function that reads a block of this peer's weights."""
-        x = self.algorithm.trainer.x
-        views = self.blocks.views(*(x[:, part].cpu() for part in self.weight_ranges))
+        x = self.view.x
+        views = self.blocks.views(*(x[:, part].cpu() for part in self.view.weight_ranges))
         return lambda block: views[block.index]
 
     def reference(self) -> Reference:
         """Return r, which is valid until the joint model changes. The state must have z."""
-        start = self.blocks.array(self.start)
-        shared = self.shared
+        start = self.blocks.array(self.view.start)
+        shared = self.view.shared
         beta = _beta_of(shared)
         if shared.momentum is None or not beta:
             return Reference(start, None, beta)
@@ -150,51 +156,67 @@ class JointRound(RoundWithState):
 
     def last_tracker(self) -> Callable[[Block], Halves]:
         """Return a function that reads a block of the last mean tracker, or zeros without one."""
-        if (tracker := self.shared.last_tracker) is None:
+        if (tracker := self.view.shared.last_tracker) is None:
             return lambda block: ZEROS.view(numpy.uint16)[: block.size]
         last = self.blocks.array(tracker)
         return lambda block: last[block.part]
 
+    def remainder(self) -> Floats:
+        """Return the remainder of this peer's earlier changes, [w], to be updated in place."""
+        view = self.view
+        if (remainder := view.own.remainder) is None:
+            remainder = torch.zeros(1, view.weight_count)
+            view.own = replace(view.own, remainder=remainder)
+        return self.blocks.array(remainder)
+
     def use_state(self, shared: SharedState) -> None:
         """Change to the state of another joint model, and drop the remainder."""
-        self.reset(SharedState(start=shared.start), OwnState())
+        self.view.shared = SharedState(start=shared.start)
+        self.view.own = OwnState()
 
-    def apply_joint(self, mean: JointMean, round: int) -> None:
-        """Update the joint model and the own model from a round's mean."""
-        start = self.shared.start
+    def apply_joint(self, mean: JointMean, round: int) -> bool:
+        """Update the joint model and the own model from a round's mean. Return whether this peer
+        has sent a tracker, and a partner has not."""
+        start = self.view.shared.start
         if start is None:
-            start = torch.zeros(1, self.weight_count)
+            start = torch.zeros(1, self.view.weight_count)
         joint = self.blocks.array(start)
         self.mix_model(mean, lambda block, mixed: numpy.copyto(joint[block.part], mixed))
-        self.reset(SharedState(start=start), OwnState(remainder=self.own.remainder))
+        self.view.shared = SharedState(start=start)
+        self.view.own = OwnState(remainder=self.view.own.remainder)
+        return False
 
-    def apply_entry(self, mean: JointMean, round: int) -> None:
+    def apply_entry(self, mean: JointMean, round: int) -> bool:
         """Like `apply_joint`, for a mean that is the same at all members."""
-        self.apply_joint(mean, round)
+        return self.apply_joint(mean, round)
 
     def mix_model(self, mean: JointMean, then: Callable[[Block, Floats], T]) -> list[T]:
-        """Give the trainer its next model. Call `then` with each block of the mean weights while
+        """Give the view its next model. Call `then` with each block of the mean weights while
         that is in the cache, and return the results of these calls."""
-        trainer = self.algorithm.trainer
+        view = self.view
         # `own` has views of `rows`, so `mean.mix` writes the next weights into `rows`.
-        rows = [trainer.x[:, part].cpu() for part in self.weight_ranges]
+        rows = [view.x[:, part].cpu() for part in self.view.weight_ranges]
         own = self.blocks.views(*rows)
         results = self.blocks.map(lambda block: then(block, mean.mix(block, own[block.index])))
-        for part, row in zip(self.weight_ranges, rows, strict=True):
-            trainer.put(row, (part,))
-        if buffer_ranges := self.algorithm.exchanged_ranges[len(rows) :]:
-            trainer.put(mean.exact(BUFFERS), buffer_ranges)
+        for part, row in zip(self.view.weight_ranges, rows, strict=True):
+            view.put(row, (part,))
+        if view.buffer_ranges:
+            view.put(mean.exact(BUFFERS), view.buffer_ranges)
         return results
 
 
-class JointScaffoldRound(ScaffoldRound, JointRound):
+class JointScaffoldRound(JointRound):
     """The joint rounds of `scaffold`, for one peer."""
+
+    @cached_property
+    def rule(self) -> ScaffoldRule:
+        return ScaffoldRule(self.view)
 
     def tracker(self) -> Callable[[Block], Floats]:
         """Return a function that computes a block of this peer's tracker. It is valid until the
         correction changes."""
-        gradient = self.blocks.array(self._gradient())
-        correction = self.blocks.array(self._correction_and_momentum()[0])
+        gradient = self.blocks.array(self.rule.gradient())
+        correction = self.blocks.array(self.rule.correction_and_momentum()[0])
         return lambda block: kernels.tracker_of(
             _contiguous(gradient, block), _contiguous(correction, block), KEPT
         )
@@ -203,37 +225,46 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         """Also keep this peer's correction, its damping and its message."""
         # `scaffold` rejects a gradient whose norm is far above the earlier ones. These may have
         # shrunk while this peer trained alone, so forget that norm.
-        own = replace(self.own, norm=None, remainder=None, ahead_change=None, is_shortened=None)
+        own = replace(
+            self.view.own, norm=None, remainder=None, ahead_change=None, is_shortened=None
+        )
         zeros = partial(torch.zeros, 1, dtype=CORRECTION_DTYPE)
         if shared.momentum is None:
-            shared = replace(shared, momentum=zeros(self.weight_count), beta=zeros(1))
+            shared = replace(shared, momentum=zeros(self.view.weight_count), beta=zeros(1))
         if own.correction is None:
-            own = replace(own, correction=zeros(self.weight_count))
-        self.reset(shared, own)
+            own = replace(own, correction=zeros(self.view.weight_count))
+        self.view.shared = shared
+        self.view.own = own
 
-    def apply_joint(self, mean: JointMean, round: int) -> None:
+    def apply_joint(self, mean: JointMean, round: int) -> bool:
         """Update the joint model, the own model, the correction and the momentum."""
-        self.update(_CompiledPasses(self, mean))
-        self.own = replace(self.own, round=torch.tensor([[round]]))
+        is_incomplete = self.rule.update(_CompiledPasses(self, mean))
+        self.view.own = replace(self.view.own, round=torch.tensor([[round]]))
         if mean.is_new_model:  # the members' shared state may have differed, so it begins anew
-            _, momentum = self._correction_and_momentum()
-            shared = SharedState(self.start, momentum.zero_(), beta=momentum.new_zeros(1, 1))
-            self.reset(shared, replace(self.own, ahead_change=None))
+            _, momentum = self.rule.correction_and_momentum()
+            self.view.shared = SharedState(
+                self.view.start, momentum.zero_(), beta=momentum.new_zeros(1, 1)
+            )
+            self.view.own = replace(self.view.own, ahead_change=None)
+        return is_incomplete
 
-    def apply_entry(self, mean: JointMean, round: int) -> None:
+    def apply_entry(self, mean: JointMean, round: int) -> bool:
         """Also keep the mean tracker."""
-        last = self.shared.last_tracker
+        last = self.view.shared.last_tracker
         # Beta depends on this sample. So take it from the last tracker, which the digest covers.
-        self.shared = replace(self.shared, mean_gradient=None if last is None else sample_of(last))
-        self.apply_joint(mean, round)
+        self.view.shared = replace(
+            self.view.shared, mean_gradient=None if last is None else sample_of(last)
+        )
+        is_incomplete = self.apply_joint(mean, round)
         # `update` has left the mean tracker in the lookahead's buffer.
-        tracker = self._weights_in(self._corrector.correction_buffers().lookahead)
+        tracker = self.rule.weights_in(self.view.correction_buffers().lookahead)
         tracker = tracker.clone() if last is None else last.copy_(tracker)
-        self.shared = replace(self.shared, last_tracker=tracker)
+        self.view.shared = replace(self.view.shared, last_tracker=tracker)
+        return is_incomplete
 
 
 class _CompiledPasses:
-    """The two passes over the weights that `ScaffoldRound.update` runs, for a `JointMean`.
+    """The two passes over the weights that `ScaffoldRule.update` runs, for a `JointMean`.
     `scaffold_passes.Passes` documents the methods."""
 
     def __init__(self, round: JointScaffoldRound, mean: JointMean) -> None:
@@ -281,13 +312,15 @@ class _CompiledPasses:
             )
 
         sums = self._round.mix_model(self._mean, update_block)
-        gains = Gains(self._round.tensor_sizes, peers=1)
+        gains = Gains(self._round.view.tensor_sizes, peers=1)
         gains.sums[:, 0] = torch.from_numpy(self._round.blocks.by_tensor(numpy.add, sums).T)
         return gains
 
     def _exchanged(self, trained: Tensor) -> list[Halves]:
         """Return each block's view of a vector that has all trained weights."""
-        return self._round.blocks.views(*(trained[:, part] for part in self._round.weight_ranges))
+        return self._round.blocks.views(
+            *(trained[:, part] for part in self._round.view.weight_ranges)
+        )
 
 
 def _contiguous(vector: NDArray[Any], block: Block) -> NDArray[Any]:
@@ -296,6 +329,7 @@ def _contiguous(vector: NDArray[Any], block: Block) -> NDArray[Any]:
     return numpy.ascontiguousarray(vector[block.part])
 
 
-def joint_round_of(algorithm: Algorithm) -> JointRound:
-    """Return the `Round` for one peer's `dpsgd` or `scaffold`. It also runs uncompressed rounds."""
-    return JointScaffoldRound(algorithm) if type(algorithm) is Scaffold else JointRound(algorithm)
+def joint_round_of(view: ModelView, parts: Sequence[int] = ()) -> JointRound:
+    """Return the arithmetic of one peer's `dpsgd` or `scaffold`."""
+    is_scaffold = view.settings.algorithm.name == SCAFFOLD
+    return (JointScaffoldRound if is_scaffold else JointRound)(view, parts)

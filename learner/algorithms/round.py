@@ -10,9 +10,8 @@ tensors. `learner.algorithms.scaffold.ScaffoldRound` works piece by piece instea
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cached_property
 from itertools import accumulate, chain
 from typing import Protocol, TypeVar, runtime_checkable
 
@@ -20,10 +19,9 @@ from torch import Tensor
 
 from learner.aggregation.pieces import Vector, dense, map_pieces, shifted, write
 from learner.algorithms.base import ANY_ROUND, Algorithm, is_built_in
-from learner.job.fields import Field
 from learner.job.sizes import weighs_records
 from learner.model.fragments import Ranges
-from learner.training.local_training import LocalTraining, RunsAhead
+from learner.training.local_training import RunsAhead
 
 T = TypeVar("T")
 
@@ -42,35 +40,6 @@ class Round:
 
     def __init__(self, algorithm: Algorithm) -> None:
         self.algorithm = algorithm
-
-    @property
-    def weight_count(self) -> int:
-        """How many weights are exchanged, without the averaged buffers."""
-        fragments = self.algorithm.fragments
-        return fragments.values - fragments.exact  # `exact` counts the buffers' values
-
-    @cached_property
-    def weight_ranges(self) -> Ranges:
-        """The exchanged ranges of a model without those of the buffers, which come last."""
-        trained = self.algorithm.trainer.layout.trained
-        return tuple(part for part in self.algorithm.exchanged_ranges if part.start < trained)
-
-    @cached_property
-    def spans(self) -> Mapping[Field, slice]:
-        """Where each field is in a message, if that is the same in all rounds."""
-        return dict(self.algorithm.part(ANY_ROUND).spans())
-
-    @cached_property
-    def tensor_sizes(self) -> list[int]:
-        """The sizes of the parameters that are exchanged."""
-        layout = self.algorithm.trainer.layout
-        sizes = [entry.values for entry in layout.entries[: layout.parameters] if entry.values]
-        # The exchanged ranges consist of whole tensors, so test only where a tensor ends.
-        return [
-            size
-            for size, end in zip(sizes, accumulate(sizes), strict=True)
-            if any(part.start < end <= part.stop for part in self.algorithm.exchanged_ranges)
-        ]
 
     def snapshot(self, round: int, *, copy: bool = True, span: int = 1) -> Vector:
         """Take the local steps of a round, and return the messages [n, m]. They are valid until
@@ -148,6 +117,15 @@ class Round:
         return message_is_model and is_built_in(algorithm) and algorithm.x.device.type == "cpu"
 
 
+class Model(Protocol):
+    """A trainer, or a `ModelView`."""
+
+    @property
+    def x(self) -> Tensor: ...
+
+    def put(self, x: Tensor, ranges: Ranges) -> None: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Place:
     """Where a piece of the exchanged values is in a model, and where in a message."""
@@ -173,20 +151,18 @@ def _map_range(work: Callable[[Place], T], part: slice, start: int, peers: int) 
     return map_pieces(work_on, part.stop - part.start, peers=peers)
 
 
-def edit_pieces(
-    edit: Callable[[Place, Tensor], T], trainer: LocalTraining, ranges: Ranges
-) -> list[T]:
+def edit_pieces(edit: Callable[[Place, Tensor], T], model: Model, ranges: Ranges) -> list[T]:
     """Like `map_places`. `edit` also gets that piece of the models, [n, k] on the CPU, to change in
-    place. The trainer gets each range when its last piece is done."""
+    place. `model` gets each range when its last piece is done."""
 
     def edit_range(part: slice, start: int) -> list[T]:
-        values = trainer.x[:, part].cpu()
+        values = model.x[:, part].cpu()
 
         def edit_piece(place: Place) -> T:
             return edit(place, values[:, shifted(place.in_model, -part.start)])
 
         results = _map_range(edit_piece, part, start, len(values))
-        trainer.put(values, (part,))
+        model.put(values, (part,))
         return results
 
     starts = accumulate((part.stop - part.start for part in ranges), initial=0)

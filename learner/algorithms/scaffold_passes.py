@@ -1,7 +1,7 @@
 """The two passes over all weights with which `scaffold` applies the mean of a round's messages.
 
 The first stores the mean tracker, and the second updates the model, the momentum and the
-correction. Between them, `ScaffoldRound.update` decides whether the mean tracker is usable. Here
+correction. Between them, `ScaffoldRule.update` decides whether the mean tracker is usable. Here
 they run in torch, for whole messages; `learner.algorithms.joint` has them for compressed ones.
 
 The symbols are those of `learner.algorithms.scaffold`. In shapes, w counts the exchanged weights,
@@ -18,8 +18,10 @@ from torch import Tensor
 
 from learner.aggregation.mean import joined_norm, row_norms
 from learner.aggregation.pieces import Vector, read, shifted
-from learner.algorithms.round import Place, Round, edit_pieces, map_places
+from learner.algorithms.base import ANY_ROUND
+from learner.algorithms.round import Place, edit_pieces, map_places
 from learner.algorithms.scaffold_gains import Gains, Sums
+from learner.algorithms.views import WholeView
 from learner.job.fields import MEAN_GRADIENT, Field
 
 # λ, the fraction of the correction that is kept from one round to the next. When a peer leaves, the
@@ -70,8 +72,9 @@ class WholePasses:
 
     tracker_count: int | None = None
 
-    def __init__(self, round: Round, mixed: Vector) -> None:
-        self._round = round
+    def __init__(self, view: WholeView, mixed: Vector) -> None:
+        self._view = view
+        self._spans = dict(view.algorithm.part(ANY_ROUND).spans())
         self._mixed = mixed
 
     def scalar(self, field: Field) -> Tensor:
@@ -83,13 +86,12 @@ class WholePasses:
             out[:, place.in_model] = piece
             return row_norms(piece)
 
-        return joined_norm(map_places(mix, self._round.weight_ranges, peers=len(out)))
+        return joined_norm(map_places(mix, self._view.weight_ranges, peers=len(out)))
 
     @torch.inference_mode()
     def update(self, vectors: Vectors, share: Tensor) -> Gains:
-        algorithm = self._round.algorithm
-        weight_count = self._round.weight_count
-        gains = Gains(self._round.tensor_sizes, len(share))
+        weight_count = self._view.weight_count
+        gains = Gains(self._view.tensor_sizes, len(share))
 
         def update_piece(place: Place, x: Tensor) -> Sums:
             part = place.in_message
@@ -114,10 +116,10 @@ class WholePasses:
             vectors.capped[:, place.in_model] = correction.clamp_(-cap, cap)
             return sums
 
-        for sums in edit_pieces(update_piece, algorithm.trainer, algorithm.exchanged_ranges):
+        for sums in edit_pieces(update_piece, self._view, self._view.ranges):
             gains.add(sums)
         return gains
 
     def _read(self, field: Field, part: slice) -> Tensor:
-        values = read(self._mixed, shifted(part, self._round.spans[field].start))
+        values = read(self._mixed, shifted(part, self._spans[field].start))
         return values if values.dim() == 2 else values[None]

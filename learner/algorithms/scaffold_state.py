@@ -23,8 +23,8 @@ import torch
 from torch import Tensor
 
 from learner.algorithms.base import Memory
-from learner.algorithms.round import Round
 from learner.algorithms.scaffold_outer import MIN_DAMPING
+from learner.job.damping import UNKNOWN
 
 STORED_NAMES = {"ahead_change": "ahead.change"}  # where a checkpoint does not use the field's name
 
@@ -76,6 +76,14 @@ class SharedState(_InMemory):
         )
         return SharedState(start, momentum, self.beta, last_tracker=last_tracker)
 
+    def write_lookahead(self, out: Tensor) -> None:
+        """Compute beta · momentum for one peer. With a beta of 0, the members' momenta may differ,
+        and so would the signs of their products."""
+        if self.momentum is None or self.beta is None or not self.beta:
+            out.zero_()
+        else:
+            torch.mul(self.beta, self.momentum, out=out)
+
 
 @dataclass(frozen=True, slots=True)
 class OwnState(_InMemory):
@@ -109,36 +117,19 @@ class OwnState(_InMemory):
         """Drop what belongs to the turn."""
         return replace(self.without_message(), is_shortened=None)
 
+    def damping_like(self, x: Tensor) -> Tensor:
+        """Return `damping` for the models `x`, on the CPU."""
+        return _for_each_peer(self.damping, UNKNOWN, x)
 
-class RoundWithState(Round):
-    """A `Round` that reads and replaces the two states in its algorithm's memory."""
+    def step_factor_like(self, x: Tensor) -> Tensor:
+        """Return `step_factor` for the models `x`, on the CPU."""
+        return _for_each_peer(self.step_factor, 1.0, x)
 
-    @property
-    def shared(self) -> SharedState:
-        return SharedState.of(self.algorithm.memory)
 
-    @shared.setter
-    def shared(self, state: SharedState) -> None:
-        self.algorithm.memory = state.into(self.algorithm.memory)
-
-    @property
-    def own(self) -> OwnState:
-        return OwnState.of(self.algorithm.memory)
-
-    @own.setter
-    def own(self, state: OwnState) -> None:
-        self.algorithm.memory = state.into(self.algorithm.memory)
-
-    @property
-    def start(self) -> Tensor:
-        """`SharedState.start`, during a turn or with a joint model."""
-        start = self.shared.start
-        assert start is not None
-        return start
-
-    def reset(self, shared: SharedState, own: OwnState) -> None:
-        """Replace the whole memory."""
-        self.algorithm.memory = own.into(shared.into({}))
+def _for_each_peer(stored: Tensor | None, default: float, x: Tensor) -> Tensor:
+    if stored is None:
+        return torch.full((len(x), 1), default, dtype=x.dtype)
+    return stored.to("cpu", x.dtype)
 
 
 def upgraded(memory: Memory) -> Memory:

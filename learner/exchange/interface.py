@@ -70,6 +70,7 @@ class Completed:
     # The message of the partner whose effect on the held-out loss the daemon wants to have tested.
     judged: WeightedMessage | None = None
     payload: memoryview = NO_PAYLOAD  # in an async job, this peer's next message
+    is_incomplete: bool = False  # whether an entry has this peer's tracker, and lacks a partner's
 
 
 class Exchange(Protocol):

@@ -14,7 +14,7 @@ large. They move into memory once a round has changed them as a whole.
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 
 import torch
 from torch import Tensor
@@ -22,12 +22,14 @@ from torch import Tensor
 from gossipd.system.scratch import IN_MEMORY, Scratch
 from learner.algorithms.base import Algorithm, is_built_in
 from learner.algorithms.joint import JointMean, digest_of, joined_digest, joint_round_of
+from learner.algorithms.scaffold import count_round
 from learner.algorithms.scaffold_state import SharedState
+from learner.algorithms.views import WholeView
 from learner.exchange.planned_messages import MessageFields
 from learner.job.streaming import WHOLE, Fragment
-from learner.kernels.blocks import Floats
 from learner.model.passing_copies import copy_row
 from learner.slices.history import fragments_in
+from learner.training.local_training import CORRECTION_DTYPE
 
 
 class JointModel:
@@ -42,10 +44,10 @@ class JointModel:
     def __init__(self, algorithm: Algorithm, scratch: Scratch = IN_MEMORY) -> None:
         self.scratch = scratch
         self._is_set_aside = False
+        self.view = WholeView(algorithm)
         # Computes the reference and applies a mean, in *blocks*: short ranges within one tensor.
-        self.arithmetic = joint_round_of(algorithm)
+        self.arithmetic = joint_round_of(self.view)
         self._algorithm = algorithm
-        self._weight_count = self.arithmetic.weight_count  # w, the exchanged weights
         # The cached digest of each fragment or '', and the joint weights that they belong to.
         self._digests = {WHOLE: ""}
         self._weights_of_digest: Tensor | None = None
@@ -53,7 +55,7 @@ class JointModel:
 
     @cached_property
     def fields(self) -> MessageFields:
-        return MessageFields(self.arithmetic)
+        return MessageFields(self.view, self.arithmetic)
 
     def on_model_replaced(self) -> None:
         """Begin again with a new model. This leaves the memory alone: the caller has cleared it,
@@ -75,11 +77,39 @@ class JointModel:
         """Let the current weights stand in for a missing joint model."""
         algorithm = self._algorithm
         self._may_be_shared = True
-        if self.arithmetic.shared.start is None:
+        if self.view.shared.start is None:
             start = copy_row(self.scratch, algorithm.x, algorithm.exchanged_ranges)
-            shared = self.arithmetic.shared
-            self.arithmetic.shared = replace(shared, start=start[:, : self._weight_count])
+            shared = self.view.shared
+            self.view.shared = replace(shared, start=start[:, : self.view.weight_count])
             self._is_set_aside = True
+
+    def share_weights(self) -> None:
+        """Keep the joint weights in the trainer's `x` from now on, where the script reads them."""
+        view = self.view
+        weights = view.x[:, : view.weight_count]
+        weights.copy_(view.start)
+        view.shared = replace(view.shared, start=weights)
+        view.own = replace(view.own.after_mixing(), capped=None)
+        self._is_set_aside = False
+
+    def share_momentum(self) -> None:
+        """Make the script's lookahead the momentum, and complete the state of `scaffold`. This
+        changes the digest, so only an entry may do it."""
+        view = self.view
+        shared = view.shared
+        lookahead = view.correction_buffers().lookahead
+        if shared.momentum is lookahead:
+            return
+        zeros = partial(torch.zeros, 1, view.weight_count, dtype=CORRECTION_DTYPE)
+        shared.write_lookahead(lookahead)
+        view.shared = replace(
+            shared,
+            momentum=lookahead,
+            beta=lookahead.new_ones(1, 1),
+            last_tracker=zeros() if shared.last_tracker is None else shared.last_tracker,
+        )
+        if view.own.correction is None:
+            view.own = replace(view.own, correction=zeros())
 
     def set_aside(self) -> None:
         """Give the joint weights and the momentum passing copies of their own."""
@@ -93,17 +123,17 @@ class JointModel:
         self._is_set_aside = False
 
     def _copy_to(self, scratch: Scratch) -> None:
-        shared = self.arithmetic.shared
+        shared = self.view.shared
         start, momentum = (
             None if tensor is None else copy_row(scratch, tensor)
             for tensor in (shared.start, shared.momentum)
         )
-        self.arithmetic.shared = replace(shared, start=start, momentum=momentum)
+        self.view.shared = replace(shared, start=start, momentum=momentum)
 
     def drop(self) -> None:
         """Drop the joint model, because a round has ended without it."""
         if is_built_in(self._algorithm):  # a user's class has none, and may use the same names
-            self.arithmetic.shared = replace(self.arithmetic.shared, start=None, last_tracker=None)
+            self.view.shared = replace(self.view.shared, start=None, last_tracker=None)
             self.drop_remainder()
         self._may_be_shared = False
         self._digests = {WHOLE: ""}
@@ -112,50 +142,48 @@ class JointModel:
     def found(self) -> None:
         """Make the model before this turn the joint one. After whole models, `dpsgd` has not kept
         that model, so the current one stands in for it."""
-        has_start_of_turn = self.arithmetic.shared.start is not None and not self._may_be_shared
+        has_start_of_turn = self.view.shared.start is not None and not self._may_be_shared
         if has_start_of_turn:  # `scaffold` has copied it into memory
             self.set_aside()
         self._ensure_start()
         self._weights_of_digest = None
 
-    def take_in(self, mean: JointMean, round: int, *, is_joint: bool) -> None:
-        """Complete a round: update the joint model and this peer's model from the members' mean.
-
-        The rounds of `neighbour_copies` end here too, because they need the same arithmetic. Their
-        mean is not joint: it differs from peer to peer, and has no remainder.
-        """
-        if is_joint:
-            self.arithmetic.apply_entry(mean, round)
-        else:
-            self.arithmetic.shared = replace(self.arithmetic.shared, last_tracker=None)
-            self.drop_remainder()
-            self.arithmetic.apply_joint(mean, round)
+    def take_in(self, mean: JointMean, round: int) -> None:
+        """Complete a round of `neighbour_copies`, which needs the same arithmetic. Its mean is not
+        joint: it differs from peer to peer, and has no remainder."""
+        self.view.shared = replace(self.view.shared, last_tracker=None)
+        self.drop_remainder()
+        count_round(self._algorithm, is_incomplete=self.arithmetic.apply_joint(mean, round))
         self._digests = {WHOLE: ""}
-        self._may_be_shared = is_joint
+        self._may_be_shared = False
         self.keep_in_memory()
 
-    def on_fragment(self, fragment: Fragment) -> None:
-        """Note that an entry has changed one fragment of the joint state."""
+    def on_entry(self, fragment: Fragment) -> None:
+        """Note that an entry has changed this part of the joint state."""
         if fragment not in self._digests:
             self._digests = {Fragment(n, fragment.count): "" for n in range(fragment.count)}
         self._digests[fragment] = ""
+        self._may_be_shared = True
+        self.keep_in_memory()
 
     @property
     def digest(self) -> str:
         """A checksum of the joint state, or '' if there is no joint model. It does not protect
         against a Byzantine member.
         """
-        shared = self.arithmetic.shared
+        shared = self.view.shared
         if not self._may_be_shared or shared.start is None:
             return ""
-        # The cache is valid while the memory has the same tensor. `take_in` changes that tensor in
-        # place, and so clears the cache itself.
+        # The cache is valid while the memory has the same tensor. An entry changes that tensor in
+        # place, and so `on_entry` clears the cache.
         if shared.start is not self._weights_of_digest:
             self._digests = dict.fromkeys(self._digests, "")
             self._weights_of_digest = shared.start
         for fragment, digest in self._digests.items():
             if not digest:
-                self._digests[fragment] = digest_of(shared.part(fragment.part(self._weight_count)))
+                self._digests[fragment] = digest_of(
+                    shared.part(fragment.part(self.view.weight_count))
+                )
         return joined_digest(list(self._digests.values()))
 
     def take_state(self, state: SharedState, *, digest: str) -> None:
@@ -164,27 +192,14 @@ class JointModel:
         self.arithmetic.use_state(state)
         self._weights_of_digest = None  # frees the old weights
         self.set_aside()
-        shared = self.arithmetic.shared
+        shared = self.view.shared
         beta, last_tracker = (
             None if tensor is None else tensor.clone()
             for tensor in (shared.beta, shared.last_tracker)
         )
-        self.arithmetic.shared = replace(shared, beta=beta, last_tracker=last_tracker)
+        self.view.shared = replace(shared, beta=beta, last_tracker=last_tracker)
         self._digests = dict.fromkeys(fragments_in(digest), "")
         self._may_be_shared = True
 
-    @property
-    def start(self) -> Floats:
-        """The joint weights, [w]."""
-        return self.arithmetic.blocks.array(self.arithmetic.start)
-
-    def remainder(self) -> Floats:
-        """Return the remainder of this peer's earlier changes, [w], to be updated in place."""
-        arithmetic = self.arithmetic
-        if (remainder := arithmetic.own.remainder) is None:
-            remainder = torch.zeros(1, self._weight_count)
-            arithmetic.own = replace(arithmetic.own, remainder=remainder)
-        return arithmetic.blocks.array(remainder)
-
     def drop_remainder(self) -> None:
-        self.arithmetic.own = replace(self.arithmetic.own, remainder=None)
+        self.view.own = replace(self.view.own, remainder=None)

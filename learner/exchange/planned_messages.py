@@ -20,7 +20,9 @@ from itertools import accumulate, pairwise
 import numpy
 
 from learner.aggregation.pieces import Vector, shifted
+from learner.algorithms.base import ANY_ROUND
 from learner.algorithms.joint import JointRound
+from learner.algorithms.views import WholeView
 from learner.exchange.level_code import Read
 from learner.job.fields import MEAN_GRADIENT, Field
 from learner.kernels.blocks import ZEROS, Floats
@@ -32,18 +34,20 @@ TRACKER_SHARE = 1 / 3  # the fraction of a message's bits that the tracker gets
 class MessageFields:
     """Finds the fields in the messages of one peer's `dpsgd` or `scaffold`."""
 
-    def __init__(self, round: JointRound) -> None:
-        self._round = round  # knows the fields, and cuts the weights into short *blocks*
-        values = round.algorithm.message_values
-        self.has_trackers = MEAN_GRADIENT in round.algorithm.settings.message_fields
+    def __init__(self, view: WholeView, round: JointRound) -> None:
+        self._view = view
+        self._round = round  # cuts the weights into short *blocks*
+        self._spans = dict(view.algorithm.part(ANY_ROUND).spans())
+        values = view.algorithm.message_values
+        self.has_trackers = MEAN_GRADIENT in view.settings.message_fields
         # The range of the buffers and scalars. A tracker is as long as the weights.
         self.exact = slice(
-            round.weight_count, values - round.weight_count if self.has_trackers else values
+            view.weight_count, values - view.weight_count if self.has_trackers else values
         )
 
     def weights_in(self, message: Vector) -> Read:
         """Return a function that reads a block of the weights in a message, without a copy."""
-        sizes = (part.stop - part.start for part in self._round.weight_ranges)
+        sizes = (part.stop - part.start for part in self._view.weight_ranges)
         spans = pairwise(accumulate(sizes, initial=0))
         views = self._round.blocks.views(*(message[start:stop][None] for start, stop in spans))
         return lambda block: views[block.index]
@@ -55,7 +59,7 @@ class MessageFields:
 
     def exact_field(self, exact: Floats, field: Field) -> Floats:
         """Return one field of a message's buffers and scalars."""
-        return exact[shifted(self._round.spans[field], -self.exact.start)]
+        return exact[shifted(self._spans[field], -self.exact.start)]
 
 
 def by_block(vector: Vector, start: int = 0) -> Read:

@@ -54,7 +54,7 @@ class _Peer:
         self.has_steps = False  # whether its last turn had any
         job = algorithm.settings
         self.workload = workload_of(job, algorithm.fragments.values, self.exchange.message_bytes)
-        terms = Terms(job, self.workload, self.exchange.joint.arithmetic.weight_count)
+        terms = Terms(job, self.workload, self.exchange.joint.view.weight_count)
         self.member = Member(self.name, terms, self.exchange, round=round)
         self.begin_turn(round + 1)
 
@@ -82,13 +82,13 @@ class _Peer:
     def latency_s(self) -> float | None:
         """As in `Report`."""
         trainer = self.algorithm.trainer
-        can_stream = isinstance(trainer, ScriptTrainer) and trainer.can_stream
+        can_stream = isinstance(trainer, ScriptTrainer) and trainer.attached.can_stream
         return 0.0 if can_stream and self.member.terms.can_stream else None
 
     @property
     def follows_plans(self) -> bool:
         trainer = self.algorithm.trainer
-        return isinstance(trainer, ScriptTrainer) and trainer.follows_plans
+        return isinstance(trainer, ScriptTrainer) and trainer.attached.hello.follows_plans
 
     def first_head(self, states: Mapping[str, MemberState]) -> Head | None:
         """Plan a history with the members that have these states; None for whole models."""
@@ -184,7 +184,7 @@ class RealExchanges(Lockstep):
         progress = peer.algorithm.take_progress()
         peer.message = peer.exchange.hand_over(message, command, progress.steps)
         self.message_bytes = peer.exchange.message_bytes
-        peer.damping = float(damping_of(peer.exchange.sliced.algorithm))
+        peer.damping = float(damping_of(peer.algorithm))
         peer.has_turn = True
         trainer = peer.algorithm.trainer
         has_fragment = isinstance(trainer, ScriptTrainer) and trainer.has_fragment

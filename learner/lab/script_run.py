@@ -304,8 +304,8 @@ def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federat
     outcome.steps = [trainer.steps for trainer in trainers]
     step_times_s = [trainer.step_times_s or [0.0] for trainer in trainers]
     outcome.step_s = max(map(statistics.median, step_times_s))
-    outcome.follows_plans = all(trainer.follows_plans for trainer in trainers)
-    outcome.can_stream = all(trainer.can_stream for trainer in trainers)
+    outcome.follows_plans = all(trainer.hello.follows_plans for trainer in trainers)
+    outcome.can_stream = all(trainer.attached.can_stream for trainer in trainers)
     model_bytes = BYTES_PER_WEIGHT * trainers[0].layout.dimension
     # Pooling sends a gradient, which is as large as a model, in every step.
     if outcome.kind == "centralized":
@@ -318,7 +318,7 @@ def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federat
     if not outcome.error:
         outcome.metrics = outcome.rounds[-1].metrics
         outcome.main = _main_metric(outcome.metrics, outcome.job)
-        if best := trainers[0].best:
+        if best := trainers[0].hello.best:
             chosen = choose_best(trainers, best, kind=outcome.kind)
             outcome.metrics = chosen.metrics or outcome.metrics
             outcome.main = best[1:] if chosen.metrics else outcome.main

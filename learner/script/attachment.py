@@ -16,6 +16,7 @@ from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.metadata.final_weights import RECEIVED
 from learner.model.fragments import Ranges
+from learner.protocol.scripts import ScriptTold
 from learner.script import candidates, folder, needs, personal
 from learner.script.finished_runs import load_finished_run
 from learner.script.greeting import check_hello, make_welcome, warnings_for
@@ -57,8 +58,8 @@ class AttachedScript:
         """The size of its training set."""
         self.has_ended = False
         """Whether it has said that it trains no further."""
-        self.grows = False
-        """Whether it has said that it trains further layers."""
+        self.needs_whole_turn = False
+        """Whether it has said that its next turn must not be streamed."""
         self.warnings: list[str] = []
         """Warnings for the script's owner. They are sent before the next turn."""
         self.changed_ranges: Ranges = ()
@@ -81,6 +82,30 @@ class AttachedScript:
         self._needs = ""  # what the first script of a large model is told about memory and disk
         self.server = ScriptServer(
             path, self._greet, self._keep_archive, run=run.name, give_earlier=self._give_earlier
+        )
+
+    def is_attached(self) -> bool:
+        """Look whether the script is still there."""
+        self.server.read()
+        return self.server.is_attached
+
+    @property
+    def can_stream(self) -> bool:
+        """Whether the script can take its next turn in legs."""
+        return self.hello.can_stream and not self.needs_whole_turn
+
+    def describe(self) -> ScriptTold:
+        """Tell the daemon about the script, or about the last one while none is attached."""
+        is_attached = self.is_attached()
+        layout = self._model.memory.layout
+        return ScriptTold(
+            is_attached,
+            self.hello.optimizer,
+            self.has_ended,
+            self.hello.untrained_hashes,
+            tuple(layout.names[layout.parameters :]),
+            self.hello.best,
+            self.hello.small_frozen_hashes,
         )
 
     # Admission.
@@ -140,7 +165,7 @@ class AttachedScript:
         self.hello = hello
         self.samples = hello.samples
         self.has_ended = False
-        self.grows = False
+        self.needs_whole_turn = False
         self._replaces_model = True
         self._last_evaluation_problem = ""
         self._needs = statement
@@ -232,12 +257,8 @@ class AttachedScript:
         self.is_joint = False
         self._model_version += 1
 
-    def drop_own_steps(self) -> None:
-        """When the script next loads the model, make it drop the steps of its overlap."""
-        self._replaces_model = True
-
     def reload_model(self) -> None:
-        """Make the script load the whole shared model, even if that has not changed."""
+        """Make the script load the whole shared model, and drop the steps of its overlap."""
         self._replaces_model = True
         self._model_version += 1
 

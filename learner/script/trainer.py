@@ -1,16 +1,6 @@
 """Lets a script take the local steps, in place of the built-in trainer.
 
-The messages of one turn:
-
-    learner                      script
-    turn     ------------------> takes its steps, on its own copy of the weights
-             <------------------ done (steps, loss, and the size of the change)
-    write    ------------------> copies its weights to `x`, and answers `written`
-    or undo  ------------------> loads `x` again, and answers `undone` (the guard's decision)
-    proceed  ------------------> only if `x` was edited before an overlap: loads it, says `loaded`
-
-If a turn is streamed (`learner.job.streaming`), each leg has these messages. `x` is then the joint
-model, and the script writes only one fragment, elsewhere (`learner.script.fragments`).
+`dialog` has the messages of a turn, `legs` what streaming adds, and `scores` the evaluations.
 
 Rules kept here:
 - the script's steps do not change `x`. So snapshots, exports and checkpoints during a turn give the
@@ -18,43 +8,39 @@ Rules kept here:
 - a turn that fails before `write` changes nothing. If the script ends while it writes, only some
   tensors of `x` have this turn's values;
 - a turn that is in a checkpoint is not repeated (`learner.script.unmixed_turn`);
-- a script that has ended before the job leaves its last model, which further rounds mix. If
-  that is streamed, the script counts as ended only when all fragments have left;
-- a private script's turn is refused if it has more steps than the daemon has counted for it.
+- a script that has ended before the job leaves its last model, which further rounds mix.
 """
 
 from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import NoReturn
 
 import torch
 from torch import Tensor, nn
 
 from gossipd.messages import Message as OwnerMessage
 from gossipd.script.protocol import Message
-from learner.aggregation.mean import finite_rows, norm_of
+from learner.aggregation.mean import finite_rows
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
 from learner.job.plans import UNPLANNED
 from learner.job.settings import Job
-from learner.job.streaming import Fragment, Leg
+from learner.job.streaming import WHOLE, Fragment, Leg
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
-from learner.protocol.scripts import ScriptTold
-from learner.script.answers import evaluation_of, finite_metrics
+from learner.script.answers import finite_metrics
 from learner.script.attachment import NOT_FINITE, AttachedScript, OnWaiting
-from learner.script.by_clock import Scaling, TurnClock
-from learner.script.greeting import script_mu
+from learner.script.dialog import NO_PLAN, Dialog, Request
 from learner.script.legs import Legs
-from learner.script.outliers import TurnGuard
 from learner.script.personal import EarlierRuns
 from learner.script.run_model import RunModel
+from learner.script.scores import Scores
 from learner.script.server import NO_SCRIPT
 from learner.script.shared_model import NamedTensors
 from learner.script.unmixed_turn import UnmixedTurn
@@ -65,7 +51,6 @@ ONLY_MIXING = (
     "this peer only mixes now, because its privacy budget affords no more steps or the job's last"
     " rounds settle; the script waits. See gossipctl status"
 )
-TOO_MANY_STEPS = "the private script has taken {} steps where {} were counted; they are not sent"
 NO_PARTNER_GRADIENT = (
     "a partner sends a model but no gradients, so the joint model may lose most of what scaffold"
     " gains. That partner's script says why"
@@ -78,9 +63,6 @@ INCOMPLETE_ROUNDS = 3
 SAMPLES_KEY = "script.samples"
 ENDED_KEY = "script.ended"
 JOINT_KEY = "script.joint"  # missing in checkpoints before 0.7.0
-
-NO_PLAN = 0  # the span that tells a script that its turn has no plan
-EVALUATION_S = 600.0  # if the script's evaluation takes longer, the round has none
 
 
 class ScriptTrainer:
@@ -107,48 +89,31 @@ class ScriptTrainer:
         it, this blocks until a script attaches, and calls `wait` regularly with the reason.
         """
         self.model = RunModel(job, known)
-        # In rounds by the clock, this scales each turn's update to the effective steps.
-        self.clock = TurnClock() if job.training.round_s else None
-        self.guard = TurnGuard(is_private=job.privacy.active) if job.training.guard else None
-        # What the script's last evaluation has cost, without the steps for which it had to wait.
-        self.evaluation_s = math.inf
         self.is_held_back = False  # whether the guard has discarded this round's turn
         # Called regularly during a turn, so that the learner can answer other commands.
         self.between_steps: Callable[[], None] = lambda: None
-        self._edit: EditResult | None = None  # see `editing_result`
         self._job = job
         self._round = 0  # the first round of the turn
         self.turn = UNPLANNED  # the turn's span and overlap, which the caller sets before `begin`
         self.leg: Leg | None = None  # the same for a streamed turn's next steps
-        self._legs: Legs | None = None  # only while the model is streamed
         self.has_fragment = False  # whether there is a change to send, even without steps
-        # Whether `x` has the last weights of a script that has ended while it was streamed.
-        self._has_last_weights = False
-        self._norm = 0.0  # the norm of the parameters before the turn, for the guard
-        # The norm of the parameters as `check` has computed it, which saves computing it again for
-        # the next turn. None if `x` may have changed since.
-        self._checked_norm: float | None = None
-        self._drops_momentum = False  # whether the next turn must clear the optimizer's momentum
+        self._incomplete_rounds = 0
         self._drawn = 0
         self._progress = Progress(losses=None, steps=0)  # what is not reported yet
         # The last turn, if `x` has its result and has not been mixed since. Checkpoints include it.
         self._unmixed: UnmixedTurn | None = None
-        self._is_working = False
         self._rests = False
         # A round usually has one call of `run`, and so one turn. A user's algorithm may make more.
         self._requested_steps = 0  # the sum of the arguments of `run` in this round
         self._finished_steps = 0  # the steps that the script took in this round's finished turns
         self._last_turn_s = 0.0
-        self._noise = 0.0  # the noise multiplier of a private script
         self._scheduled_rate = 0.0  # the sampling rate for which the noise was chosen
-        # Whether the shared memory has scaffold's correction for the next turn.
-        self._has_correction = False
-        # Whether the shared memory has the mean gradient of the last turn, which scaffold needs.
-        self.has_gradient = False
-        self._script = AttachedScript(
+        self.attached = AttachedScript(
             job, self.model, part=part, path=path, run=run, earlier=earlier
         )
-        self._server = self._script.server
+        self.legs = Legs(self.model, self.attached, is_fixed=job.plan.is_fixed)
+        self.dialog = Dialog(job, self.model, self.attached, self.legs)
+        self.scores = Scores(job, self.attached, self.dialog)
         if known is None:
             with ExitStack() as on_failure:
                 on_failure.callback(self.close)
@@ -171,67 +136,28 @@ class ScriptTrainer:
     @property
     def samples(self) -> tuple[int, ...]:
         """The size of the script's training set."""
-        return (self._script.samples,)
+        return (self.attached.samples,)
 
     # The script.
 
     def wait_for_script(self, wait: OnWaiting) -> None:
-        self._script.wait(wait, on_grown=self._reset_guard)
-
-    def has_script(self) -> bool:
-        self._server.read()
-        return self._server.is_attached
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether the script has ended its training, so that rounds go on without it."""
-        return self._script.has_ended
-
-    @property
-    def evaluates(self) -> bool:
-        """Whether the script has given `attach` a function that evaluates."""
-        return self._script.hello.evaluates
-
-    def describe(self) -> ScriptTold:
-        """Tell the daemon about the script, or about the last one while none is attached."""
-        is_attached = self.has_script()
-        hello = self._script.hello
-        buffers = tuple(self.layout.names[self.layout.parameters :])
-        return ScriptTold(
-            is_attached,
-            hello.optimizer,
-            self.has_ended,
-            hello.untrained_hashes,
-            buffers,
-            hello.best,
-            hello.small_frozen_hashes,
-        )
-
-    def _reset_guard(self) -> None:
-        self._checked_norm = None
-        if self.guard is not None:
-            self.guard.forget()
-
-    @property
-    def idle_sources(self) -> dict[Any, Callable[[], None]]:
-        """Sockets to watch between commands, each with what to call when it is readable."""
-        return {self._server.listener: self._script.accept}
+        self.attached.wait(wait, on_grown=self.dialog.reset_guard)
 
     def tell(self, kind: str, reason: str) -> None:
         """Send the script `pause`, `resume`, `say`, `finish` or `refuse`. A script that attaches
         after `finish` gets that message at once."""
-        if kind == "finish" and not self._is_working:
+        if kind == "finish" and not self.dialog.is_working:
             # With a delay, the script has taken further steps since its last turn. It must end with
             # the shared model instead.
-            self._script.reload_model()
+            self.attached.reload_model()
             # Secure aggregation has undone any unfinished round, so `x` is the joint model.
             if self.model.is_all_or_nothing:
                 self.mark_joint()
-        self._script.tell(kind, reason)
+        self.attached.tell(kind, reason)
 
     def close(self) -> None:
         """End the connection to the script, which looks for another learner then."""
-        self._server.close()
+        self.attached.server.close()
         self.model.close()
 
     # Training.
@@ -239,25 +165,24 @@ class ScriptTrainer:
     @property
     def round_steps(self) -> int:
         """Optimizer steps per round. With training.round_s, this is the expected number."""
-        if self.clock is not None:
+        if self.dialog.clock is not None:
             # The turn ends by the clock, so expect at least one more step than is done.
-            return max(self.steps_done + 1, self.clock.usual_steps)
+            return max(self.steps_done + 1, self.dialog.clock.usual_steps)
         return self._job.training.local_steps * self.turn.span
 
     @property
     def steps_done(self) -> int:
         earlier = 0 if self.leg is None else self.leg.first_step
-        return earlier + self._finished_steps + (self._server.steps if self._is_working else 0)
+        return (
+            earlier
+            + self._finished_steps
+            + (self.attached.server.steps if self.dialog.is_working else 0)
+        )
 
     @property
     def drawn(self) -> int:
         """How many samples this round's steps have drawn; 0 if that is not known."""
         return self._drawn
-
-    @property
-    def is_working(self) -> bool:
-        """Whether a turn is under way, so that the script's weights are not `x`."""
-        return self._is_working
 
     @property
     def steps_left(self) -> int:
@@ -271,27 +196,12 @@ class ScriptTrainer:
     @property
     def rate(self) -> float:
         """In a private job, the probability that a record is in a step's batch; 0 if unknown."""
-        return self._script.hello.sampling_rate
+        return self.attached.hello.sampling_rate
 
     def use_noise(self, noise: float) -> None:
         """Set the noise multiplier for a private script's next turns."""
-        self._noise = noise
+        self.dialog.noise = noise
         self._scheduled_rate = self.rate
-
-    @property
-    def follows_plans(self) -> bool:
-        """Whether the script can take a turn of several rounds, and an overlap that changes."""
-        return self._script.hello.follows_plans
-
-    @property
-    def can_stream(self) -> bool:
-        """Whether the script can take its next turn in legs."""
-        return self._script.hello.can_stream and not self._script.grows
-
-    @property
-    def max_partners(self) -> int | None:
-        """How many partners' whole models fit into the memory; None for any."""
-        return self._script.max_partners
 
     @property
     def resumed_span(self) -> int:
@@ -300,7 +210,7 @@ class ScriptTrainer:
 
     def begin(self, round: int, *, rests: bool = False) -> None:
         """Start the turn that ends with round `round`. If it `rests`, the script waits."""
-        if rests and not self._rests and not self._script.has_ended:
+        if rests and not self._rests and not self.attached.has_ended:
             self.tell("say", ONLY_MIXING)
         self._round = round - self.turn.span + 1
         self._rests = rests
@@ -308,8 +218,8 @@ class ScriptTrainer:
         self._finished_steps = 0
         self.is_held_back = False
         self.has_fragment = False
-        if self.clock is not None:
-            self.clock.begin_round()
+        if self.dialog.clock is not None:
+            self.dialog.clock.begin_round()
 
     def repeat(self) -> None:
         """Forget the unmixed turn, so that the script takes all steps of this round again."""
@@ -324,58 +234,46 @@ class ScriptTrainer:
     def _run_turn(self, steps: int) -> None:
         if not self.model.has_weights:
             raise LearnerError("script", NO_SCRIPT)
-        if self._script.has_ended:
+        if self.attached.has_ended:
             self._wait_one_turn()  # a new script may attach meanwhile
-        if self._script.has_ended:
-            self._offer_last_weights()
-        if self._rests or self._script.has_ended:
+        if self.attached.has_ended:
+            self.has_fragment |= self.legs.offer_last_weights(
+                self.leg.fragment if self.leg else WHOLE
+            )
+            self.dialog.has_gradient = False
+        if self._rests or self.attached.has_ended:
             return
-        self.drop_last_weights()
-        if self.leg is not None and not self._script.hello.can_stream:
-            if not self.has_script():
+        self.legs.drop_last_weights()
+        if self.leg is not None and not self.attached.hello.can_stream:
+            if not self.attached.is_attached():
                 raise LearnerError("script", NO_SCRIPT)
-            self._script.reload_model()
+            self.attached.reload_model()
             return  # the next turn is not streamed, because this peer reports that it cannot be
         # The privacy noise was chosen for one sampling rate, and is not valid for another rate.
         if self._job.privacy.active and self.rate != self._scheduled_rate:
             raise LearnerError("script", "another script is attached, with other batches")
-        self._script.send_warnings()
+        self.attached.send_warnings()
         if self._resume_turn():
             return
         try:
             self._give_turn(steps)
         except LearnerError:
             # A script that has sent `left` has ended on purpose, which is no error.
-            if not self._server.take("left"):
+            if not self.attached.server.take("left"):
                 raise
-            self._script.has_ended = True
+            self.attached.has_ended = True
 
     def _give_turn(self, steps: int) -> None:
-        self._server.steps = 0
-        self._send_turn(steps)
         began = time.monotonic()
-        self._is_working = True
-        try:
-            done = self._server.receive("done", self.between_steps)
-            self._check_turn(done, steps)
-            if self.guard is not None:
-                self.guard.note_finding(done)
-            has_weights = done.get("writes", done["steps"])
-            if has_weights and not self._accept_turn(done):
-                self.is_held_back = True
-                done |= {"steps": 0, "loss": None, "figures": {}}
-            elif not has_weights:
-                # The script's own guard has discarded all steps, or a new model has replaced them.
-                self.is_held_back = not done["ends"]
-                done["steps"] = 0
-        finally:
-            self._is_working = False
+        done = self.dialog.take_turn(self._request(steps), self.leg, self.between_steps)
+        self.is_held_back = done["is_undone"] or not (done["writes"] or done["ends"])
+        self.has_fragment = self.leg is not None and done["writes"]
         self._last_turn_s = time.monotonic() - began
         self._note_progress(done)
         # Remember the turn for checkpoints. With secure aggregation, they have the model from
         # before the turn instead, so a restart must repeat it.
         is_in_checkpoints = self.leg is None and not self.model.is_all_or_nothing
-        if done["steps"] and not self._script.has_ended and is_in_checkpoints:
+        if done["steps"] and not self.attached.has_ended and is_in_checkpoints:
             self._unmixed = UnmixedTurn(
                 self._round, self._progress, self._drawn, span=self.turn.span
             )
@@ -388,78 +286,28 @@ class ScriptTrainer:
         turn = self._unmixed
         if turn is None or not turn.is_restored or turn.round != self._round:
             return False
-        if not self.has_script():
+        if not self.attached.is_attached():
             raise LearnerError("script", NO_SCRIPT)
         self._unmixed = replace(turn, is_restored=False)
         self._progress = turn.progress
         self._drawn = turn.drawn
         return True
 
-    def _send_turn(self, steps: int) -> None:
-        """Send the message `turn`; `gossipd.script.transport.requests.Turn` explains its fields."""
-        training = self._job.training
-        first_round, span, overlap = self._extent_of_turn()
-        # The script has a guard of its own, which may discard steps within the turn. A private job
-        # does not use it.
-        script_guards_steps = self.guard is not None and not self._job.privacy.active
-        is_turn_new = self.leg is None or not self.leg.first_step or not self._norm
-        if self.guard is not None and is_turn_new:
-            self._norm = self._checked_norm or self._parameter_norm()
-        self._checked_norm = None
-        self._script.send_with_model(
-            "turn",
-            round=first_round,
-            rounds=training.rounds,
-            steps=steps,
-            delay=overlap if self.leg is None else self.leg.overlap,
-            span=span,
-            noise=self._noise,
-            clip=self._job.privacy.clip,
-            mu=script_mu(self._job),  # the factor of quasi-global momentum, or 0
-            corrected=self._has_correction,
-            discards=self._drops_momentum,
-            seconds=training.round_s,
-            share=1.0 if self.clock is None else self.clock.rate_share,  # scales the learning rate
-            judges=script_guards_steps,
-            norm=self._norm,
-            leg=self._announce_leg(),
-        )
-        self._drops_momentum = False
-        self._script.is_streamed = self.is_streamed
-        if self.is_streamed:  # from now on, each result brings the correction of its fragment
-            self._has_correction = False
-
-    def _announce_leg(self) -> Message | None:
-        if self.leg is None or self._legs is None:
-            return None
-        is_fixed = self._job.plan.is_fixed
-        return self._legs.announce(self.leg, is_fixed=is_fixed, is_joint=self.is_joint)
-
-    def _extent_of_turn(self) -> tuple[int, int, int]:
-        """Return the first round that the script trains, the turn's span, and its overlap."""
+    def _request(self, steps: int) -> Request:
+        """Say which rounds the script trains, and which overlap follows."""
         # A private script takes no steps during the exchange.
         fixed_overlap = 0 if self._job.privacy.active else self._job.training.delay
-        if self.turn.is_planned and self.follows_plans and not fixed_overlap:
-            return self._round, self.turn.span, self.turn.overlap
+        if self.turn.is_planned and self.attached.hello.follows_plans and not fixed_overlap:
+            overlap = self.turn.overlap if self.leg is None else self.leg.overlap
+            return Request(self._round, steps, self.turn.span, overlap)
         # The script trains one round. A longer turn may have been planned for an earlier script,
         # which could follow plans. This script then trains only the last round of that turn.
-        last_round = self._round + self.turn.span - 1
-        return last_round, NO_PLAN, fixed_overlap
-
-    def _check_turn(self, done: Message, counted_steps: int) -> None:
-        """Refuse a script that has diverged, or has taken private steps that were not counted.
-
-        A divergence spoils the optimizer's state too, so only a new process can continue. But if
-        the script has measured its change for the guard (`sizes`), the guard decides instead."""
-        if not done["finite"] and not done["sizes"]:
-            self._script.refuse(NOT_FINITE)
-        if self._job.privacy.active and done["steps"] > counted_steps:
-            self._script.refuse(TOO_MANY_STEPS.format(done["steps"], counted_steps))
+        return Request(self._round + self.turn.span - 1, steps, NO_PLAN, fixed_overlap)
 
     def _note_progress(self, done: Message) -> None:
-        script = self._script
+        script = self.attached
         script.has_ended = done["ends"]
-        script.grows = bool(done.get("grows"))
+        script.needs_whole_turn = done["grows"]
         # Only clients of Flower report their size after a turn, and each turn uses all their data.
         if samples := done["samples"]:
             script.samples = samples
@@ -481,134 +329,22 @@ class ScriptTrainer:
         self._progress = self._progress.followed_by(progress) if self._requested_steps else progress
         self._finished_steps += done["steps"]
 
-    def _accept_turn(self, done: Message) -> bool:
-        """Return False if the guard holds the turn back."""
-        if self.guard is None:
-            self._take_weights(done)
-            return True
-        if not self.guard.holds_back(done, self._norm):
-            self._take_weights(done)
-            return True
-        if self.guard.has_diverged:
-            # Drop the guard's pending warning, because the refusal says more.
-            self.guard.take_warning(self._round)
-            self._script.refuse(NOT_FINITE)
-        self._script.reload_model()
-        self._script.send_with_model("undo")
-        self._server.receive("undone")  # the mixing must not change `x` while the script reads it
-        return False
-
-    def _take_weights(self, done: Message) -> None:
-        """Let the script write its weights. With training.round_s, also scale the change of the
-        parameters. Buffers are not scaled, because they are statistics and not a sum of steps.
-        """
-        if self.leg is not None:
-            self._take_fragment(self.leg, ends=done["ends"])
-            return
-        scaling = Scaling() if self.clock is None else self.clock.end_turn(done)
-        parameters = self.x[:, : self.layout.trained]
-        start = None if scaling.stretch == 1 else parameters.clone()
-        self.mark_joint(is_joint=False)
-        # With `carry` and `counts`, the script scales its momentum to match `stretch`.
-        # A script that ends may have loaded its best weights, which must arrive as they are.
-        edit = None if done["ends"] else self._edit
-        self._server.send(
-            "write", carry=scaling.carry, counts=scaling.counts, is_edited=edit is not None
-        )
-        written = self._server.receive("written")
-        self.has_gradient = bool(written.get("gradient"))
-        if start is not None:
-            # `parameters` is a view of `x`, so it has the new values now. This computes
-            # start + stretch · (new − start), but keeps a value that the script has set to zero.
-            stretched = start.lerp_(parameters, scaling.stretch).masked_fill_(parameters == 0, 0.0)
-            self.put(stretched, (slice(0, self.layout.trained),))
-        if edit is not None:
-            edit(self.take_mean_gradient())
-        if written.get("waits"):
-            # The turn is complete. If the script has ended now, the next turn reports that.
-            with suppress(LearnerError):
-                self._script.send_with_model("proceed")
-                self._server.receive("loaded")  # the mixing must not change `x` before that
-
-    # Streaming.
-
-    @property
-    def is_streamed(self) -> bool:
-        """Whether `x` is the joint model, beside the script's own weights."""
-        return self._legs is not None
-
-    def _take_fragment(self, leg: Leg, *, ends: bool) -> None:
-        """Let the script write a fragment. A script that `ends` writes all of its weights."""
-        assert self._legs is not None
-        self._server.send("write")
-        self.has_gradient = self._server.receive("written")["gradient"]
-        self.has_fragment = True
-        if ends:
-            self._legs.on_script_ended()
-            self._legs.on_sent(leg.fragment)
-
-    def _offer_last_weights(self) -> None:
-        """Offer what has not left yet of a script that has ended: in this leg, or all at once."""
-        if self.leg is not None and self._legs is not None and self._legs.has_last_weights:
-            self._legs.on_sent(self.leg.fragment)
-        elif not self._has_last_weights:
-            return
-        self.has_fragment = True
-        self.has_gradient = False
-
     def begin_streaming(self, *, sent: Fragment | None, has_joint_buffers: bool) -> None:
-        """Call this before `x` gets the joint weights. If one fragment of the script's whole turn
-        was `sent`, it keeps the others. Otherwise it loads the joint weights."""
-        self._legs = Legs(self.layout, has_joint_buffers=has_joint_buffers)
-        if sent is not None and self._script.has_ended:  # no script has the other fragments
-            self.model.memory.sent.copy_(self.x)
-            self._legs.on_script_ended()
-            self._legs.on_sent(sent)
-        self._has_last_weights = False
-        self._script.is_streamed = True
-        self._script.changed_ranges = ()
+        """See `Legs.begin`."""
+        self.legs.begin(sent=sent, has_joint_buffers=has_joint_buffers)
         self._unmixed = None
-        self._checked_norm = None
-        if sent is not None and self._script.hello.can_stream:
-            self._has_correction = False
-        else:
-            self._script.reload_model()
-        self.mark_joint()
-
-    def on_result(self, ranges: tuple[slice, slice]) -> None:
-        """Note that an entry has changed a fragment's weights and buffers in `x`."""
-        assert self._legs is not None
-        self._script.note_change(
-            tuple(part for part in ranges if part not in self._script.changed_ranges)
-        )
-        self._legs.on_result(*ranges)
-        self._has_correction = False
-        self.mark_joint()
-
-    def drop_last_weights(self) -> None:
-        """Send nothing further of a script that has ended."""
-        self._has_last_weights = False
-        if self._legs is not None:
-            self._legs.drop_last_weights()
-
-    def stop_streaming(self) -> None:
-        """Let `x` be this peer's own model again, as a merge or a whole turn needs."""
-        has_last_weights = self._legs is not None and self._legs.has_last_weights
-        self._legs = None
-        if has_last_weights:
-            self.put(self.model.memory.sent)
-            self._has_last_weights = True
+        self.dialog.checked_norm = None
 
     # The correction.
 
     @contextmanager
     def editing_result(self, edit: EditResult | None) -> Iterator[None]:
         """See `CorrectsGradients`."""
-        self._edit = edit
+        self.dialog.edit = edit
         try:
             yield
         finally:
-            self._edit = None
+            self.dialog.edit = None
 
     def correction_buffers(self) -> Correction:
         """Return the shared memory that the script reads, which is zero at first. Only the
@@ -619,21 +355,22 @@ class ScriptTrainer:
     def correct_by(self, correction: Correction | None) -> None:
         """Make the script add this correction to its gradients in the next turn; None adds none."""
         shared = self.model.memory.correction
-        self._has_correction = False
-        self.has_gradient = False
+        self.dialog.has_correction = False
+        self.dialog.has_gradient = False
         if shared is not None and correction is not None:
             shared.gradient.copy_(correction.gradient)  # torch skips a copy onto itself
             shared.lookahead.copy_(correction.lookahead)
-            self._has_correction = True
+            self.dialog.has_correction = True
 
     def take_mean_gradient(self) -> Tensor | None:
         """Return the last turn's mean gradient, or None. It is valid until the next `run`."""
-        return self.model.memory.gradient if self.has_gradient else None
+        return self.model.memory.gradient if self.dialog.has_gradient else None
 
     def note_incomplete_rounds(self, count: int) -> None:
         """Take the number of successive rounds without a partner's gradient, and warn once."""
-        if count == INCOMPLETE_ROUNDS:
-            self._script.warnings.append(NO_PARTNER_GRADIENT)
+        if count == INCOMPLETE_ROUNDS != self._incomplete_rounds:
+            self.attached.warnings.append(NO_PARTNER_GRADIENT)
+        self._incomplete_rounds = count
 
     def _wait_one_turn(self) -> None:
         """In an async job, wait for as long as the last turn took. An async peer does not wait for
@@ -641,8 +378,8 @@ class ScriptTrainer:
         if self._job.training.mode != "async":
             return
         until = time.monotonic() + self._last_turn_s
-        while time.monotonic() < until and self._script.has_ended:
-            self._server.serve()
+        while time.monotonic() < until and self.attached.has_ended:
+            self.attached.server.serve()
             self.between_steps()
 
     @property
@@ -673,37 +410,30 @@ class ScriptTrainer:
         ranges = ranges or (slice(0, self.layout.dimension),)
         if x.data_ptr() != self.x.data_ptr():
             put(self.x, ranges, x)
-        if self.is_streamed:  # the script only looks at `x`, or loads it whole after a reset
+        if self.legs.is_streamed:  # the script only looks at `x`, or loads it whole after a reset
             return
-        self._script.note_change(ranges)
-        self._checked_norm = None
+        self.attached.note_change(ranges)
+        self.dialog.checked_norm = None
         self.model.has_weights = True
-        self._has_last_weights = False
+        self.legs.drop_last_weights()
         self._unmixed = None
 
-    @property
-    def is_joint(self) -> bool:
-        """Whether `x` is known to be an averaged model. Any change of `x` clears this flag."""
-        return self._script.is_joint
-
     def mark_joint(self, is_joint: bool = True) -> None:
-        """Set `is_joint`, which the script learns with its next model."""
-        has_own_buffers = self._legs is not None and self._legs.has_own_buffers
-        self._script.is_joint = is_joint and not has_own_buffers
+        """Say whether `x` is an averaged model. The script learns that with its next model, and any
+        change of `x` clears it."""
+        self.attached.is_joint = is_joint and not self.legs.has_own_buffers
 
     def reset_optimizer(self) -> None:
         """The model was replaced from outside. The optimizer is the script's and keeps its state,
         but the script drops the overlap: the steps that it has taken since its last turn.
         """
-        self._script.drop_own_steps()
-        if self.is_streamed:
-            self.drop_last_weights()
-            self._script.reload_model()
+        self.legs.drop_last_weights()
+        self.attached.reload_model()
 
     def discard_steps(self) -> None:
         """Undo this round's steps in the script: it loads `x`, and drops their momentum."""
-        self._script.reload_model()
-        self._drops_momentum = True
+        self.attached.reload_model()
+        self.dialog.drops_momentum = True
         self._progress = Progress(losses=None, steps=0)
         self._requested_steps = 0
         self._finished_steps = 0
@@ -712,7 +442,7 @@ class ScriptTrainer:
         """The loss and the metrics that the script reported in its last turn."""
         progress = self._progress
         self._progress = Progress(losses=None, steps=0)
-        return replace(progress, ended=self._script.has_ended and not self.has_fragment)
+        return replace(progress, ended=self.attached.has_ended and not self.has_fragment)
 
     def losses_so_far(self) -> Tensor:
         """The mean loss of the turn, float32 [1], for weighting by quality, which is exp(−loss).
@@ -728,30 +458,25 @@ class ScriptTrainer:
         """Raise LearnerError (model) if a value from `put` is not finite. The script checks the
         values that it writes itself.
         """
-        if self.is_streamed:  # a result lies within finite bounds
-            return
-        unchecked = self._script.changed_ranges
+        unchecked = self.attached.changed_ranges
         # The guard needs the parameters' norm for the next turn anyway. If that norm is finite, so
         # are all parameters, and only the buffers after them remain to be checked.
-        if unchecked and self.guard is not None:
-            self._checked_norm = self._parameter_norm()
-            if math.isfinite(self._checked_norm):
+        if unchecked and self.dialog.guard is not None:
+            self.dialog.checked_norm = self.dialog.parameter_norm()
+            if math.isfinite(self.dialog.checked_norm):
                 unchecked = (slice(self.layout.trained, self.layout.dimension),)
         if not all(all(finite_rows(self.x[:, where])) for where in unchecked):
             raise LearnerError("model", NOT_FINITE)
-
-    def _parameter_norm(self) -> float:
-        return float(norm_of(self.x, self.layout.trained))
 
     def state(self, *, copy: bool = True) -> State:
         """The model or a copy of it, and what is known about the script and its last turns."""
         script_state = {
             SAMPLES_KEY: torch.tensor(self.samples),
-            ENDED_KEY: torch.tensor(self._script.has_ended),
-            JOINT_KEY: torch.tensor(self.is_joint),
+            ENDED_KEY: torch.tensor(self.attached.has_ended),
+            JOINT_KEY: torch.tensor(self.attached.is_joint),
         }
-        if self.guard is not None:
-            script_state |= self.guard.state()
+        if self.dialog.guard is not None:
+            script_state |= self.dialog.guard.state()
         if self._unmixed is not None:
             script_state |= self._unmixed.state()
         return {**self.model.state(copy=copy), **script_state}
@@ -764,14 +489,14 @@ class ScriptTrainer:
         self._unmixed = UnmixedTurn.from_state(state)
         # Without the key, the model counts as joint unless it has an unmixed turn.
         self.mark_joint(bool(state.get(JOINT_KEY, self._unmixed is None)))
-        self._script.drop_own_steps()
+        self.attached.reload_model()
         if SAMPLES_KEY in state:
-            self._script.samples = int(state[SAMPLES_KEY])
+            self.attached.samples = int(state[SAMPLES_KEY])
         self.model.restore(state)
-        if self.guard is not None:
-            self.guard.restore(state)
-        self._script.has_ended = (
-            ENDED_KEY in state and bool(state[ENDED_KEY]) and not self._server.is_attached
+        if self.dialog.guard is not None:
+            self.dialog.guard.restore(state)
+        self.attached.has_ended = (
+            ENDED_KEY in state and bool(state[ENDED_KEY]) and not self.attached.server.is_attached
         )
 
     def module(self) -> nn.Module:
@@ -782,42 +507,5 @@ class ScriptTrainer:
         """What the script's `evaluate` returns for the current model; empty without a script.
         `data` and `keeps` are for the built-in trainer, and are ignored.
         """
-        evaluation = self._evaluate()
+        evaluation = self.scores.evaluate()
         return [] if evaluation is None else [evaluation]
-
-    def _evaluate(self, **fields: object) -> Evaluation | None:
-        if not self._script.hello.evaluates or not self._server.is_attached:
-            return None
-        if self._is_working and self._script.hello.processes > 1:
-            return None  # a script with several processes reads messages only between turns
-        try:
-            self._server.take("figures")  # drop the late answer to an evaluation that timed out
-            self._script.send_with_model("evaluate", **fields)
-            answer = self._server.receive("figures", limit_s=EVALUATION_S)
-            self.evaluation_s = answer.get("seconds", math.inf)
-            evaluation, problem = evaluation_of(answer, self._job.data.task)
-            if problem:
-                self._script.report_evaluation_problem(problem)
-        except LearnerError:  # the script has ended; the next turn reports that
-            return None
-        return evaluation
-
-    # Candidates for the owners' best model (`learner.protocol.candidates`).
-
-    @property
-    def best(self) -> str:
-        """The script's argument `best`, with its sign; '' without one."""
-        return self._script.hello.best
-
-    def keep_personal(self, key: str, kept: Sequence[str]) -> None:
-        """Let the script copy its personal tensors, because the model has become a candidate."""
-        if self.best:
-            with suppress(LearnerError):  # the script has ended
-                self._server.send("keep", key=key, kept=kept)
-
-    def evaluate_candidate(self, key: str, path: Path) -> Evaluation | None:
-        """What the script's `evaluate` returns for the model in a file; `x` stays as it is."""
-        if not self.best:
-            return None
-        with path.open("rb") as file:
-            return self._evaluate(candidate=key, segments=[file.fileno()])

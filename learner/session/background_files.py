@@ -24,7 +24,7 @@ from learner.model.new_file import NewFile
 from learner.model.vector import Layout
 from learner.protocol import messages
 from learner.protocol.slices import EncodeSlices
-from learner.script.fragments import ranges_of
+from learner.script.legs import ranges_of
 
 MIN_BACKGROUND_BYTES = 1 << 25  # a smaller file is written within a moment
 # These commands change no tensor of a streamed model's checkpoint in place.

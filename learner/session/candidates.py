@@ -36,11 +36,11 @@ def answer(
     if not isinstance(script, ScriptTrainer):
         raise LearnerError("job", "this command needs a job for scripts")
     if isinstance(command, KeepCandidate):
-        if not script.is_joint:
+        if not script.attached.is_joint:
             return CandidateScored()
         path = candidates.path_of(run, candidates.sha256_of(script.x[0]))
-        reply = _scored(path.name, script.x[0], model.evaluation, script.best)
-        script.keep_personal(command.key, command.kept)
+        reply = _scored(path.name, script.x[0], model.evaluation, script.attached.hello.best)
+        script.scores.keep_personal(command.key, command.kept)
         background.wait_for_path(path)
         try:
             file = candidates.NewCandidate(path, script.x[0])
@@ -51,10 +51,12 @@ def answer(
     if isinstance(command, ChooseCandidate):
         return _export(command, model, run, background)
     vector = candidates.read(run, command.sha256, model.layout.dimension)
-    evaluation = script.evaluate_candidate(command.key, candidates.path_of(run, command.sha256))
+    evaluation = script.scores.evaluate_candidate(
+        command.key, candidates.path_of(run, command.sha256)
+    )
     if evaluation is not None:
         evaluation = scored(evaluation, model.scoring, model.data)
-    return _scored(command.sha256, vector, evaluation, script.best)
+    return _scored(command.sha256, vector, evaluation, script.attached.hello.best)
 
 
 def _scored(

@@ -143,7 +143,7 @@ class Session:
         self._needs = needs.Statement()  # a script is told its own
         if self._script is not None:
             self._trainer = self._script
-            self._guard = self._script.guard
+            self._guard = self._script.dialog.guard
             self._device_warning = NO_MESSAGE
             return
 
@@ -215,9 +215,9 @@ class Session:
     def _model_changes(self) -> Changes:
         """Say when the model may change after the current command."""
         script = self._script
-        if script is not None and script.is_streamed:
+        if script is not None and script.legs.is_streamed:
             return Changes.BY_FRAGMENT
-        is_in_turn = self._pauses.is_paused or (script is not None and script.is_working)
+        is_in_turn = self._pauses.is_paused or (script is not None and script.dialog.is_working)
         # With secure aggregation, `serving` changes the model again when this command ends.
         return Changes.ANY_TIME if is_in_turn or self._gossip is None else Changes.BY_COMMAND
 
@@ -310,7 +310,7 @@ class Session:
         self._exchange.forget()
         if self._gossip is not None and not command.rests:
             self._gossip.keep_weights()
-        clock = self._algorithm.clock if self._script is None else self._script.clock
+        clock = self._algorithm.clock if self._script is None else self._script.dialog.clock
         if clock is not None:
             clock.effective = command.effective_steps
         message = take_steps(command, self._algorithm, self._exchange)
@@ -318,7 +318,6 @@ class Session:
         sent = self._exchange.hand_over(message, command, progress.steps)
         seconds = self._pauses.worked_s + self._ahead_s
         self._ahead_s = 0.0
-        damped = self._algorithm if self._gossip is None else self._gossip.sliced.algorithm
         reply = messages.LocalDone(
             command.round,
             loss,
@@ -328,16 +327,16 @@ class Session:
             progress.ended,
             samples=self._trainer.samples[0] if self._job.trains_script else 0,
             outlier=self._guard.take_warning(command.round) if self._guard else NO_MESSAGE,
-            can_evaluate=self._script is None or self._script.evaluates,
+            can_evaluate=self._script is None or self._script.attached.hello.evaluates,
             steps_s=progress.steps_s,
             step_s=progress.step_s,
-            follows_plan=self._script is not None and self._script.follows_plans,
+            follows_plan=self._script is not None and self._script.attached.hello.follows_plans,
             reference_digest=self._reference_digest,
             copy_names=self._copy_names,
-            damping=float(damping_of(damped)),
-            step_factor=float(step_factor_of(damped)),
-            can_stream=self._script is not None and self._script.can_stream,
-            max_partners=None if self._script is None else self._script.max_partners,
+            damping=float(damping_of(self._algorithm)),
+            step_factor=float(step_factor_of(self._algorithm)),
+            can_stream=self._script is not None and self._script.attached.can_stream,
+            max_partners=None if self._script is None else self._script.attached.max_partners,
             has_fragment=self._script is not None and self._script.has_fragment,
         )
         if clock is not None:
@@ -456,7 +455,7 @@ class Session:
 
     def merge(self, command: messages.Merge, payload: Received) -> Answer:
         """Complete a step of the merge: average the model with the models in `payload`."""
-        was_joint = self._script is not None and self._script.is_joint
+        was_joint = self._script is not None and self._script.attached.is_joint
         merged = self._merging.merge(command, payload)
         self._mark_joint(was_joint or len(merged.rejected) < len(command.senders))
         return merged, NO_PAYLOAD
@@ -513,8 +512,8 @@ class Session:
         else:
             evaluation = model.evaluate_if_changed() if command.if_changed else model.evaluate()
         seconds = time.perf_counter() - started
-        if self._script is not None and self._script.is_streamed:
-            seconds = min(seconds, self._script.evaluation_s)
+        if self._script is not None and self._script.legs.is_streamed:
+            seconds = min(seconds, self._script.scores.evaluation_s)
         samples = len(self._data.y_test)
         if evaluation is None:  # reply without an accuracy and a loss
             return messages.Evaluated(self.round, None, None, samples, seconds), NO_PAYLOAD
@@ -542,7 +541,7 @@ class Session:
 
     def judge(self, command: messages.Judge, payload: Received) -> Answer:
         """Test whether the neighbour named by the last Mix helps or harms this peer's model."""
-        was_joint = self._script is not None and self._script.is_joint
+        was_joint = self._script is not None and self._script.attached.is_joint
         judged = self._influence.judge(self._model.evaluation)
         self._mark_joint(was_joint)  # the test has written to the model, and has put it back
         return judged, NO_PAYLOAD
@@ -613,14 +612,16 @@ class Session:
         if self._script is None:
             return messages.ScriptTold(), NO_PAYLOAD
         if not command.word:
-            return self._script.describe(), NO_PAYLOAD
+            return self._script.attached.describe(), NO_PAYLOAD
         self._script.tell(command.word, command.reason)
         return messages.ScriptTold(), NO_PAYLOAD
 
     @property
     def idle_sources(self) -> dict[Any, Callable[[], None]]:
         """Sockets to watch between commands, each with what to call when it is readable."""
-        return {} if self._script is None else self._script.idle_sources
+        if self._script is None:
+            return {}
+        return {self._script.attached.server.listener: self._script.attached.accept}
 
     def close(self) -> None:
         """Complete the pending files, delete the model's copy for joining peers, and end the

@@ -107,7 +107,7 @@ class LocalModel:
     @property
     def _is_script_ahead(self) -> bool:
         """Whether a script is in its turn, and so would evaluate newer weights than `trainer.x`."""
-        return isinstance(self.trainer, ScriptTrainer) and self.trainer.is_working
+        return isinstance(self.trainer, ScriptTrainer) and self.trainer.dialog.is_working
 
     def replace(
         self, vector: Tensor, ranges: fragments.Ranges | None = None, *, is_complete: bool = True

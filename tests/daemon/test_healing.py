@@ -466,12 +466,13 @@ def spoil(owner, fault):
         report = sliced._report
         sliced._report = lambda done: msgspec.structs.replace(report(done), steps_s=1e6)
     elif kind is None:
-        arithmetic = owner.peer.learner.learner._session._exchange.joint.arithmetic
+        arithmetic = owner.peer.learner.learner._session._exchange.sliced._whole.round
         apply_joint = arithmetic.apply_joint
 
         def apply_wrongly(mean, round):
-            apply_joint(mean, round)
-            arithmetic.algorithm.memory["start"][0, -1] += 1
+            is_incomplete = apply_joint(mean, round)
+            arithmetic.view.start[0, -1] += 1
+            return is_incomplete
 
         arithmetic.apply_joint = apply_wrongly
 

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from torch import nn
 
 import gossipd
 from gossipd.script.processes import preemption
+from gossipd.script.transport.handshake import Hello
 from learner.job.plans import Turn
 from learner.protocol.messages import AwaitScript, Encode, Failed, Mix, RunLocal, SaveCheckpoint
 from tests.gossipd.conftest import LIMIT_S, LearnerThread
@@ -54,7 +56,10 @@ def test_batch_norm_keeps_the_statistics_of_the_steps_during_an_exchange(learner
 
 
 def test_a_script_that_follows_no_plan_keeps_its_count_of_steps(learner, script, monkeypatch):
-    monkeypatch.setattr("learner.script.trainer.ScriptTrainer.follows_plans", False)
+    read = Hello.from_message
+    monkeypatch.setattr(
+        Hello, "from_message", lambda message: replace(read(message), follows_plans=False)
+    )
     one = script()
     learner.configure(rounds=9, algorithm="dpsgd")
     done, _ = planned_round(learner, 3, span=3)

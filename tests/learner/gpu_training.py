@@ -9,7 +9,7 @@ from scipy import stats
 from torch import nn
 
 from gossipd import private
-from learner.algorithms import scaffold
+from learner.algorithms.scaffold_state import OwnState
 from learner.data.dataset import load_job
 from learner.errors import LearnerError
 from learner.job.algorithms import ALGORITHMS
@@ -84,7 +84,7 @@ def test_scaffold_works_on_a_device(small_job, configure):
 
 def test_the_worker_threads_leave_the_device_alone(configure, gpu, monkeypatch):
     """Damping reads the gradient of a large model, and an evaluation sums its weights."""
-    monkeypatch.setattr(scaffold, "step_factor_of", lambda _: torch.tensor([[0.5]]))
+    monkeypatch.setattr(OwnState, "step_factor_like", lambda *_: torch.tensor([[0.5]]))
     model = {"name": "mlp", "options": {"hidden": [1100, 1100]}}
     learner, _ = begin(configure, job_of(model=model, algorithm="scaffold"), NAME)
     with torch_threads(2):

@@ -8,7 +8,7 @@ import torch
 from numpy.linalg import norm
 
 from learner.aggregation.pieces import dense
-from learner.algorithms import round_of, scaffold
+from learner.algorithms import round_of, scaffold, scaffold_rule
 from learner.algorithms.scaffold_gains import Gains
 from learner.exchange.wire_format import WireFormat
 from learner.job.damping import UNKNOWN
@@ -166,7 +166,7 @@ def test_unequal_peers_come_much_closer_to_the_joint_optimum_than_with_dpsgd(opt
 
 @pytest.mark.parametrize("sample", [3, 4])
 def test_players_that_circle_do_not_spiral_out(monkeypatch, sample):
-    monkeypatch.setattr(scaffold, "SAMPLE_VALUES", sample)
+    monkeypatch.setattr(scaffold_rule, "SAMPLE_VALUES", sample)
     game = Quadratics.random(3)
     rotation = torch.tensor([[0.3, 2.0], [-2.0, 0.3]])
     game.a[:] = torch.block_diag(rotation, rotation)
@@ -215,9 +215,11 @@ def test_a_missed_exchange_does_not_end_the_damping():
 
 
 def test_a_sample_of_ranges_is_that_of_their_values(monkeypatch):
-    monkeypatch.setattr(scaffold, "SAMPLE_VALUES", 4)
+    monkeypatch.setattr(scaffold_rule, "SAMPLE_VALUES", 4)
     values = torch.arange(20.0)[None]
-    assert scaffold.sample_of(values, (slice(2, 5), slice(10, 15))).tolist() == [[2, 4, 11, 13]]
+    assert scaffold_rule.sample_of(values, (slice(2, 5), slice(10, 15))).tolist() == [
+        [2, 4, 11, 13]
+    ]
 
 
 def test_a_peer_without_partners_trains_as_it_would_alone():

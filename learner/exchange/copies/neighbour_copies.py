@@ -85,17 +85,17 @@ class NeighbourCopies:
         row = row.mean_of(copies, with_own=True)
         mean = _MeanOfCopies(row, messages, copies, me=own.sender, fields=self._joint.fields)
         rejected = tuple(other.sender for other in others if other.sender not in messages)
-        arithmetic = self._joint.arithmetic
+        view = self._joint.view
 
         def model_of(sender: str) -> Tensor | None:
             """Return a sender's copy, followed by its buffers, such as BatchNorm statistics."""
             if sender not in copies:
                 return None
-            buffers = messages[sender].exact[: arithmetic.algorithm.fragments.exact]
+            buffers = messages[sender].exact[: view.buffer_count]
             return torch.cat([copies[sender].values, torch.from_numpy(buffers)])
 
         models = [copy.values for copy in copies.values()]
-        distance = consensus_distance(models, arithmetic.weight_count)
+        distance = consensus_distance(models, view.weight_count)
         return Average(mean, row.weights, rejected, distance, model_of)
 
     def _take(self, arrival: Arrival, message: Message) -> Copy[Stripe] | None:

@@ -20,7 +20,7 @@ import torch
 
 from learner.aggregation.pieces import Vector
 from learner.algorithms.joint import JointScaffoldRound
-from learner.algorithms.scaffold import are_possible_scalars
+from learner.algorithms.scaffold_rule import are_possible_scalars
 from learner.exchange.codecs import is_finite
 from learner.exchange.copies.store import Copy
 from learner.exchange.copies.stripes import HEADER, Stripe, StripeCode
@@ -74,7 +74,7 @@ class PlannedCodec:
     @cached_property
     def _wire(self) -> WireFormat:
         """The format of whole messages."""
-        algorithm = self._round.algorithm
+        algorithm = self._joint.view.algorithm
         return WireFormat("fp32", algorithm.part(1), seed=algorithm.settings.seed)
 
     # The copies.
@@ -87,7 +87,7 @@ class PlannedCodec:
 
     def copy_of(self, weights: Read, name: str) -> Copy[Stripe]:
         """Make a copy, in which all weights are new."""
-        values = numpy.empty(self._round.weight_count, numpy.float32)
+        values = numpy.empty(self._round.view.weight_count, numpy.float32)
         self._round.blocks.map(lambda block: numpy.copyto(values[block.part], weights(block)))
         return Copy(torch.from_numpy(values), Stripe(), name)
 
@@ -143,7 +143,7 @@ class PlannedCodec:
         if len(payload) != self._wire.size_bytes:
             return None
         message = self._wire.messages(payload, 1)[0]
-        if not is_finite(message, self._round.algorithm.message_values):
+        if not is_finite(message, self._joint.view.algorithm.message_values):
             return None
         fields = self._joint.fields
         exact = fields.exact_of(message)

@@ -16,7 +16,8 @@ import torch
 
 from learner.aggregation.pieces import Vector, dense, first_row, pieces
 from learner.algorithms.base import Algorithm
-from learner.algorithms.scaffold import Scaffold, are_possible_scalars
+from learner.algorithms.scaffold import Scaffold
+from learner.algorithms.scaffold_rule import are_possible_scalars
 from learner.attacks.live_attacker import Attacker
 from learner.exchange.codecs import is_finite
 from learner.exchange.interface import Arrival, Average

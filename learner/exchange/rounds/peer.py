@@ -1,6 +1,6 @@
 """One peer's part in each round of gossip: encode its message, and mix it with the others'.
 
-There are four ways to do that: `PlainGossip`, `TopKCopies`, `NeighbourCopies` and `StreamedMember`.
+There are four ways to do that: `PlainGossip`, `TopKCopies`, `NeighbourCopies` and `SlicedMember`.
 The job chooses one of the first two. In a planned round, the form of this peer's message
 (`learner.job.forms`) may select the third, and the commands of `learner.protocol.slices` the last.
 
@@ -39,7 +39,7 @@ from learner.exchange.interface import (
 )
 from learner.exchange.joint_model import JointModel
 from learner.exchange.mixing import Sent, offered
-from learner.exchange.sliced.streaming import StreamedMember
+from learner.exchange.sliced.member import SlicedMember
 from learner.exchange.wire_format import split
 from learner.job.forms import CopyForm, Form, MinusOwnEarlier, Whole
 from learner.model.fragments import take_to_cpu
@@ -84,7 +84,7 @@ class GossipExchange:
         )
         self.joint = JointModel(algorithm, scratch)
         self.neighbours = NeighbourCopies(self.joint)
-        self.sliced = StreamedMember(self.joint)
+        self.sliced = SlicedMember(self.joint)
         self.message_bytes = self.gossip.message_bytes
         self.training = 0  # in the model, as the daemon has counted it (`learner.slices.training`)
         self._command = RunLocal(0)  # of the current round
@@ -102,7 +102,7 @@ class GossipExchange:
         if self._kept_weights is not None:
             return self._kept_weights
         has_start = self._is_unmixed and is_built_in(self._algorithm)
-        return self.joint.arithmetic.shared.start if has_start else None
+        return self.joint.view.shared.start if has_start else None
 
     def keep_weights(self) -> None:
         """Before a turn, copy `weights_before_turn`, unless `scaffold` or a joint model has them.
@@ -110,11 +110,9 @@ class GossipExchange:
         algorithm = self._algorithm
         if self._is_async or algorithm.fragments.count > 1 or not takes_steps(algorithm):
             return
-        has_start = (
-            isinstance(algorithm, Scaffold) or self.joint.arithmetic.shared.start is not None
-        )
-        if not (has_start and is_built_in(algorithm)) and self._round.weight_ranges:
-            self._kept_weights = take_to_cpu(algorithm.x, self._round.weight_ranges)
+        has_start = isinstance(algorithm, Scaffold) or self.joint.view.shared.start is not None
+        if not (has_start and is_built_in(algorithm)) and self.joint.view.weight_ranges:
+            self._kept_weights = take_to_cpu(algorithm.x, self.joint.view.weight_ranges)
 
     def forget(self) -> None:
         """Drop the round's message, because the round is complete or begins anew."""
@@ -165,8 +163,6 @@ class GossipExchange:
         self._command = command
         if command.leg is None:
             self.sliced.stop()
-        else:
-            self.sliced.begin_leg()
         return self._algorithm.savepoint(mixes=False)
 
     def snapshot(self, round: int) -> Vector:
@@ -219,9 +215,9 @@ class GossipExchange:
     def apply(self, command: Mix, payload: Received) -> Completed:
         """Mix the messages in `payload` with this peer's message, and pass the result to the
         algorithm."""
-        use_damping(self._algorithm, torch.tensor([[command.damping]]))
         if command.entry is not None:
             return self._apply_entry(command, command.entry, payload)
+        use_damping(self._algorithm, torch.tensor([[command.damping]]))
         if self._command.leg is not None:  # it has left a history, and the script keeps its steps
             self.end_streaming()
             self.forget()
@@ -241,7 +237,7 @@ class GossipExchange:
             average = of_copies = self.neighbours.mean(
                 Arrival(command.own.sender, command.own.weight, form, sent.payload), others
             )
-            self.joint.take_in(of_copies.mean, command.round, is_joint=False)
+            self.joint.take_in(of_copies.mean, command.round)
             self._algorithm.trainer.check()
         else:
             average = of_gossip = self.gossip.mean(command, sent, others)
@@ -259,7 +255,6 @@ class GossipExchange:
 
     def _apply_entry(self, command: Mix, layout: EntryLayout, payload: Received) -> Completed:
         completed = self.sliced.apply(command, layout, payload)
-        self._algorithm.trainer.check()
         self.neighbours.clear()
         self._pool.drop_unused()  # the whole messages of earlier rounds
         self.forget()

@@ -1,4 +1,4 @@
 """The arithmetic of the sliced exchange (`learner.slices`), which keeps one joint model.
 
-Start reading at `member`.
+Start reading at `sync`, and then at `member`.
 """

@@ -20,7 +20,7 @@ import torch
 from numpy.typing import NDArray
 
 from learner.algorithms.joint import JointRound
-from learner.algorithms.scaffold import are_possible_scalars
+from learner.algorithms.scaffold_rule import are_possible_scalars
 from learner.exchange.level_code import Coded, Decoded, LevelCode
 from learner.exchange.planned_messages import finite_floats
 from learner.exchange.sliced.tracker_code import MAX_FACTOR, Tracker
@@ -170,9 +170,10 @@ class Slicing:
     def __init__(self, round: JointRound, parts: Sequence[int]) -> None:
         """`parts` has the slice of each part."""
         self.parts = parts
+        self.code = LevelCode(round.blocks)  # of all slices together
         runs = numpy.searchsorted(round.cuts, round.blocks.starts, "right") - 1
         slice_of_block = numpy.array(parts)[runs % len(parts)]
-        buffer_count = round.algorithm.fragments.exact
+        buffer_count = round.view.buffer_count
         part_of_buffer = numpy.arange(buffer_count) * len(parts) // max(1, buffer_count)
         slice_of_buffer = numpy.array(parts)[part_of_buffer]
         blocks = list(round.blocks)

@@ -283,7 +283,7 @@ class SumExchange:
         trainer = self._trainer
         if not isinstance(trainer, ScriptTrainer):
             return 1
-        if not trainer.follows_plans and not trainer.has_ended:
+        if not trainer.attached.hello.follows_plans and not trainer.attached.has_ended:
             return 1
         drawn_each_step = trainer.drawn / round.steps if round.steps else 0.0
         return longest_fresh_span(

@@ -84,11 +84,7 @@ class Proposal:
 
 
 class Owner(ScriptTrainer):
-    """The trainer that controls one owner's script.
-
-    The base class has `_server`, the connection to the script, and `_script`, the script's state
-    with its hello.
-    """
+    """The trainer that controls one owner's script."""
 
     def __init__(
         self, job: Job, number: int, folder: Path, process: OwnerProcess, pool: GradientPool
@@ -117,22 +113,22 @@ class Owner(ScriptTrainer):
             )
         except BaseException:
             # The base class may have failed before or after it opened its socket.
-            if hasattr(self, "_server"):
+            if hasattr(self, "attached"):
                 self.close()
             raise
         self.proposal = Proposal.read(folder)
-        self._script.warnings.clear()  # these warnings are about partners on a real network
+        self.attached.warnings.clear()  # these warnings are about partners on a real network
         self.between_steps = self._serve_pool  # the base class calls it while the script trains
 
     @property
     def has_ended(self) -> bool:
         """Whether the script has stopped training."""
-        return self._script.has_ended
+        return self.attached.has_ended
 
     @property
     def hello(self) -> Hello:
         """The script's description of itself."""
-        return self._script.hello
+        return self.attached.hello
 
     def check_same_model(self, other: Owner) -> None:
         """Raise LearnerError (layout) if a real network would refuse to train this owner's model
@@ -157,7 +153,9 @@ class Owner(ScriptTrainer):
         finally:
             self._pool.end_turn(self.number)
         self.mark_joint()  # see `put`
-        if self.guard is not None and (warning := self.guard.take_warning(self._round)):
+        if self.dialog.guard is not None and (
+            warning := self.dialog.guard.take_warning(self._round)
+        ):
             self.guard_warnings.append(str(warning))
 
     def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
@@ -172,20 +170,20 @@ class Owner(ScriptTrainer):
         The request "pool" passes the shared memory that holds its gradients. The request
         "gradients" asks to replace them by the mean of all owners' gradients.
         """
-        if (shared := self._server.take("pool")) is not None:
-            segment = self._server.take_segment()
+        if (shared := self.attached.server.take("pool")) is not None:
+            segment = self.attached.server.take_segment()
             memory = map_memory(segment, shared["size_bytes"])
             os.close(segment)
             self._gradients = torch.frombuffer(memory, dtype=torch.float32)
-        if (offer := self._server.take("gradients")) is not None:
+        if (offer := self.attached.server.take("gradients")) is not None:
             assert self._gradients is not None
             is_changed = self._pool.average(
                 self.number,
                 self._gradients,
-                weight=self._script.hello.batch_size or 1,
+                weight=self.attached.hello.batch_size or 1,
                 is_step=offer["is_step"],
             )
-            self._server.send("pooled", changed=is_changed)
+            self.attached.server.send("pooled", changed=is_changed)
 
     def take_progress(self) -> Progress:
         progress = super().take_progress()
@@ -296,7 +294,7 @@ def open_owners(
         first_process = starter.start(0)
         job = decide(starter.await_proposal(first_process))
         first = starter.attach(job, 0, first_process, pool)
-        if not first.evaluates:
+        if not first.hello.evaluates:
             raise LearnerError("script", NO_EVALUATE)
 
         def start_other(number: int) -> Owner:

@@ -7,7 +7,7 @@ import torch
 
 from learner.aggregation.mean import exact_sum, finite_rows, norm_of
 from learner.aggregation.pieces import PIECE_VALUES, map_pieces
-from learner.algorithms import scaffold
+from learner.algorithms.scaffold_state import OwnState
 from learner.exchange.rounds.peer import GossipExchange
 from learner.exchange.wire_format import WireFormat
 from learner.job.reading import job_from_table
@@ -105,7 +105,7 @@ def whole_round(peers, round):
 def test_any_number_of_threads_gives_the_same_bits(monkeypatch, algorithm, run_round):
     # PyTorch's own threads may round the steps differently.
     monkeypatch.setattr(Trainer, "run", one_thread()(Trainer.run))
-    monkeypatch.setattr(scaffold, "step_factor_of", lambda _: torch.tensor([[0.5]]))
+    monkeypatch.setattr(OwnState, "step_factor_like", lambda *_: torch.tensor([[0.5]]))
     table = {
         "model": {"name": "mlp", "options": {"hidden": [1100, 1100]}},
         "data": {"source": "digits"},

@@ -8,8 +8,8 @@ import torch
 from learner.errors import LearnerError
 from learner.exchange.joint_model import JointModel
 from learner.exchange.rounds.peer import GossipExchange
-from learner.exchange.sliced import member as sliced
 from learner.exchange.sliced import reducer
+from learner.exchange.sliced import sync as sliced
 from learner.job.forms import ChangesOfCopy, MixingRow
 from learner.job.plans import Turn
 from learner.kernels import blocks
@@ -35,7 +35,7 @@ def of_reducers(peers, name):
     remainder = torch.zeros(WEIGHTS)
     for peer in peers._peers:
         blocks = list(peer.exchange.joint.arithmetic.blocks)
-        for index, values in getattr(peer.exchange.sliced._whole._reducer, name).items():
+        for index, values in getattr(peer.exchange.sliced._whole.reducer, name).items():
             remainder[blocks[index].part] += torch.from_numpy(values)
     return remainder
 
@@ -254,7 +254,7 @@ def test_memory_of_another_size_reaches_no_kernel(planned, name):
     memory["beta"] += 0.5
     model = JointModel(peers.peer_batches[0])
     with pytest.raises(LearnerError):
-        model.arithmetic.reference(), model.arithmetic.tracker(), model.remainder()
+        model.arithmetic.reference(), model.arithmetic.tracker(), model.arithmetic.remainder()
 
 
 @pytest.mark.parametrize(("has_tracker", "rejected"), [(1.0, ()), (1e6, ("b",))])

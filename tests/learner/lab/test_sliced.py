@@ -98,14 +98,14 @@ def test_a_skipped_slice_stays_as_it_was_at_all_members(members):
         assert not members.move(member)[:half].any()
         assert members.move(member).equal(members.move(0))
         torch.testing.assert_close(members.remainder(member)[:half], members.steps[member, :half])
-    assert not members.exchanges[0].sliced._whole._reducer._of_changes
-    assert members.exchanges[1].sliced._whole._reducer._of_changes
+    assert not members.exchanges[0].sliced._whole.reducer._of_changes
+    assert members.exchanges[1].sliced._whole.reducer._of_changes
 
 
 def test_shrunk_remainders_take_half_the_memory_and_are_still_sent(planned):
     def remainders_after_two_results(between):
         members = Members(planned(algorithm={"name": "scaffold"}))
-        reducer = members.exchanges[0].sliced._whole._reducer
+        reducer = members.exchanges[0].sliced._whole.reducer
         members.reduce(0)
         between(reducer)
         kept = [*reducer._of_changes.values(), *reducer._of_trackers.values()]

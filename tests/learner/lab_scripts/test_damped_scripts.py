@@ -7,7 +7,7 @@ import pytest
 import torch
 from torch.nn.utils import vector_to_parameters
 
-from learner.algorithms import scaffold
+from learner.algorithms import scaffold_rule
 from learner.job.reading import job_from_table
 from learner.lab import Script, run_script
 from tests.learner.lab_scripts import damped_script
@@ -33,7 +33,7 @@ def damped(monkeypatch):
     def always_damped(damping, *_, **__):
         return torch.full_like(damping, 0.3), torch.full_like(damping, 0.8)
 
-    monkeypatch.setattr(scaffold, "next_damping_and_beta", always_damped)
+    monkeypatch.setattr(scaffold_rule, "next_damping_and_beta", always_damped)
 
 
 @pytest.mark.usefixtures("damped")
