@@ -22,6 +22,7 @@ from __future__ import annotations
 import math
 import weakref
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any
 
@@ -69,6 +70,9 @@ GRAPH_REMEDY = "Call attach without the optimizer, and peer.step() after each re
 CAPTURED = (
     "this step is recorded in a CUDA graph, whose replays gossipd cannot see, so nothing would be"
     f" exchanged. {GRAPH_REMEDY}. Or record only the forward and backward passes"
+)
+STEP_IN_BLOCK = (
+    "a step within `evaluate` or `with peer.joint_model()` would be lost; take it after that block"
 )
 MAY_BE_CAPTURED = (
     "this optimizer is capturable. If its step is in a CUDA graph already, gossipd cannot see it,"
@@ -197,9 +201,9 @@ class Peer:
         # A script that attaches to a finished run must not change that run's stored metrics.
         if not self.finished and ranks.is_first:
             self._late_reports = late_reports
-        # `weights_version` changes whenever the network or the guard changes the weights. `step`
+        # `version` changes whenever the network or the guard changes the weights. `step`
         # compares it with this copy.
-        self._seen_weights_version = turns.weights_version
+        self._seen_weights_version = turns.held.version
         if optimizers is not None:
             optimizers.on_step(self._on_optimizer_step)
             # Also count an optimizer that the script makes later. A private script is excepted,
@@ -210,8 +214,8 @@ class Peer:
                 say(MAY_BE_CAPTURED)
 
     def step(self, loss: Any = None) -> bool:
-        """Report a training step. Returns whether the network has changed the weights since the
-        last call.
+        """Report a training step. Returns whether a turn's exchange has ended since the last call,
+        or the guard has changed the weights.
 
         Call this after each optimizer step. At a turn's end, it exchanges the weights. If `attach`
         was given the optimizer, a script may omit these calls; the exchange then happens within
@@ -226,7 +230,7 @@ class Peer:
             if not self._sees_later_steps:
                 self._on_later_step()
             return False
-        self._refuse_if_captured()
+        self._refuse_lost_step()
         turns = training.turns
         if training.optimizers is None:  # otherwise `_on_optimizer_step` has counted the step
             turns.steps.taken += 1
@@ -241,7 +245,7 @@ class Peer:
             self._was_step_called = True
             if training.late_edits is not None:
                 training.late_edits.forget()
-            turns.after_step(tells_of_changes=True)
+            turns.after_step()
         # Without optimizer steps, no turn ends. So warn if the weights change in another way
         # (`check_idling`), or if GradScaler skips every step.
         if training.optimizers is not None:
@@ -252,8 +256,8 @@ class Peer:
                 and not turns.local.losses.is_finite()
             ):
                 say(ALL_SKIPPED)
-        has_changed = turns.weights_version != self._seen_weights_version
-        self._seen_weights_version = turns.weights_version
+        has_changed = turns.held.version != self._seen_weights_version
+        self._seen_weights_version = turns.held.version
         return has_changed
 
     def end_turn(self, *, loss: float | None, samples: int) -> None:
@@ -292,7 +296,8 @@ class Peer:
         """Count `steps` optimizer steps. The optimizer's hook calls this after each step."""
         if (training := self._training) is None:
             return
-        self._refuse_if_captured()
+        self._refuse_lost_step()
+        training.handover.after_optimizers()
         self._turns.steps.taken += steps
         self._calls_since_optimizer_step = 0
         assert training.optimizers is not None
@@ -302,7 +307,6 @@ class Peer:
     def _after_iteration(self) -> None:
         if (training := self._training) is None:
             return
-        training.handover.after_optimizers()
         # A script that has called `step` after its previous optimizer step will probably do so
         # again. Leave the exchange to that call, which brings the loss. Otherwise exchange here.
         if self.is_in_job and not self._was_step_called:
@@ -330,7 +334,16 @@ class Peer:
         if self._training is None:
             final = None if self._has_stepped_after_end else self._final_model
             return final is not None and final.fingerprint.matches()
-        return self._is_alone or self._turns.is_joint
+        return self._is_alone or self._turns.held.is_joint
+
+    def joint_model(self) -> AbstractContextManager[None]:
+        """Return a context in which the model has the weights of the last exchange, to validate or
+        save them. Afterwards it has this script's own weights again, exactly as they were.
+
+        It waits for an exchange that is under way. All processes must enter it, and take no step
+        within it. Without a network, and after the run, it changes nothing.
+        """
+        return self._turns.showing_shared_model() if self.is_in_job else nullcontext()
 
     @property
     def is_in_job(self) -> bool:
@@ -357,7 +370,7 @@ class Peer:
         if (training := self._training) is None:
             return
         self._final_steps = training.turns.steps_done
-        if self.finished and training.turns.is_joint:
+        if self.finished and training.turns.held.is_joint:
             known = [] if training.optimizers is None else training.optimizers.with_wrappers
             self._take_final_model(training.trained, known, training.handover.reload_final)
         self._training = None
@@ -388,9 +401,11 @@ class Peer:
         self._has_stepped_after_end = False
         return True
 
-    def _refuse_if_captured(self) -> None:
+    def _refuse_lost_step(self) -> None:
         if not self._is_alone and is_capturing():
             raise Refused(CAPTURED)
+        if self._turns.held.is_shown:
+            raise Refused(STEP_IN_BLOCK)
 
     def _refuse_if_replaced(self) -> None:
         if self._is_replaced:

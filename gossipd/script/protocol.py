@@ -25,7 +25,7 @@ Messages from the script:
 The fields of `done`:
 - `steps`: the number of steps in the turn. It may be 0 if `ends` is true;
 - `writes`: whether it has weights to write. Those of earlier legs need no further step;
-- `grows`: whether it trains further layers. It needs a turn without legs to bring them;
+- `grows`: whether it needs a turn without legs, for further layers or because of its writes;
 - `loss`, `first_loss`: the mean loss and the first loss, or null;
 - `figures`: the script's metrics;
 - `steps_s`, `step_s`: the seconds of all the turn's steps, and of a typical step;

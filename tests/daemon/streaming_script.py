@@ -55,8 +55,7 @@ class Seen:
     """What a script has seen. Models are by the number of steps done."""
 
     positions: list = field(default_factory=list)  # `round` and `steps_done` before each step
-    told: dict = field(default_factory=dict)  # where `peer.step` has returned true
-    joint: dict = field(default_factory=dict)  # where `peer.is_joint` was true after that call
+    joint: dict = field(default_factory=dict)  # what `peer.joint_model` has shown after a turn
     evaluated: dict = field(default_factory=dict)
 
 
@@ -75,6 +74,7 @@ class Script(unreliable_peers.Script):
         trained = [weight for name, weight in model.named_parameters() if "still" not in name]
         groups = [{"params": trained}, {"params": model.still.parameters(), "lr": 0.0}]
         optimizer = torch.optim.SGD(groups, 0.02, momentum=0.8)
+        optimizer.register_step_post_hook(lambda *_: model.first.weight.data.clamp_(-BOUND, BOUND))
         own = torch.nonzero(self.y % 4 == owner.number % 4)[:, 0]
 
         def evaluate():
@@ -99,12 +99,11 @@ class Script(unreliable_peers.Script):
             optimizer.zero_grad()
             loss.backward()
             optimizer.step()
-            model.first.weight.data.clamp_(-BOUND, BOUND)
             owner.after_step(model, optimizer, step)
             if peer.step(loss=loss):
-                seen.told[peer.steps_done] = model.with_statistics()
-            if peer.is_joint:
-                seen.joint[peer.steps_done] = model.shared()
+                with peer.joint_model():
+                    if peer.is_joint:
+                        seen.joint[peer.steps_done] = model.with_statistics()
         owner.after_loop(model)
         if not self.is_killed:
             peer.wait()

@@ -118,21 +118,18 @@ async def test_a_fixed_plan_gives_the_same_bits_on_any_line(peers, tmp_path):
 
 
 @pytest.mark.parametrize("algorithm", [pytest.param("scaffold", marks=pytest.mark.gate), "dpsgd"])
-async def test_a_script_is_told_of_the_joint_model_only_while_it_has_that(peers, algorithm):
+async def test_all_scripts_see_the_same_joint_model_after_each_turn(peers, algorithm):
     training = {"evaluate_every": 1}
     network = Network(lines_of("abc"), rounds=9, plan=FIXED, training=training, algorithm=algorithm)
     async with peers() as start:
         await network.train(start)
         first, *others = (script.seen for script in network.final_scripts())
         # A leg after each turn, and at the end. The first turn leaves own statistics.
-        assert list(first.told) == [35, 55, 75, 90]
-        for seen in (first, *others):
-            assert seen.told.keys() == seen.joint.keys() == first.told.keys()
-            for step, model in first.told.items():
-                assert seen.told[step].equal(model)
-            # The evaluation of a turn has the model that is lent after it.
-            for evaluated, lent in zip(seen.evaluated.values(), first.told.values(), strict=True):
-                assert evaluated.equal(lent)
+        assert list(first.joint) == [35, 55, 75, 90]
+        for seen in others:
+            for own, of_first in ((seen.joint, first.joint), (seen.evaluated, first.evaluated)):
+                assert own.keys() == of_first.keys()
+                assert all(own[step].equal(of_first[step]) for step in own)
 
 
 @pytest.mark.gate
@@ -194,7 +191,7 @@ async def test_a_layer_that_is_unfrozen_within_a_turn_takes_part(peers, monkeypa
     [
         pytest.param(1e5, 33, marks=pytest.mark.gate),
         (1e5, 35),  # the last step of a leg
-        (1e5, 36),  # a step on the lent model
+        (1e5, 36),  # the first step of a leg
         (1e5, 70),
         (math.nan, 43),
         (math.nan, 70),
@@ -206,7 +203,8 @@ async def test_the_guard_undoes_a_bad_batch_before_a_fragment_leaves(peers, fact
     async with peers() as start:
         await network.train(start)
         for script in network.final_scripts():
-            assert max(model.abs().max() for model in script.seen.joint.values()) < 3
+            weights = len(script.model.shared())
+            assert max(model[:weights].abs().max() for model in script.seen.joint.values()) < 3
         kinds = [[kind for kind, _ in warnings(owner)] for owner in network.owners]
         assert kinds == [[], [], ["outlier"]]
 
@@ -253,9 +251,9 @@ async def test_all_wait_with_compression_while_one_script_cannot_stream(peers, m
         await begin(start, network.owners)
         await reach(first, 10)
         with monkeypatch.context() as patch:
-            hello = "learner.script.trainer.ScriptTrainer.can_stream"
+            hello = "learner.script.attachment.AttachedScript.can_stream"
             part = str(last.peer.config.data_dir)
-            patch.setattr(hello, property(lambda trainer: part not in str(trainer._script._run)))
+            patch.setattr(hello, property(lambda script: part not in str(script._run)))
             await reach(first, 24)
         await end(network.owners)
         check_final_model(network)

@@ -59,7 +59,7 @@ def test_a_script_moves_its_model_and_gossipd_keeps_no_copy_there(
 def test_a_model_on_the_device_is_streamed_as_on_the_cpu(
     gpu, folder, training, monkeypatch, form, copy_values
 ):
-    for module in ("model.shares", "model.buckets", "transport.fragments"):
+    for module in ("model.shares", "model.buckets"):
         monkeypatch.setattr(f"gossipd.script.{module}.COPY_VALUES", copy_values)
     expected, _ = final_model(folder, training, lambda: streamed_script.train("plain"))
     weights, joint = final_model(folder, training, lambda: streamed_script.train(form, NAME))
@@ -96,7 +96,7 @@ def test_weights_that_are_pruned_in_flight_stay_zero(gpu, folder, training):
 def test_only_a_sync_waits_for_the_device_and_each_value_comes_down_once(gpu):
     counts = count_legs(resnet_50(4).to(NAME), gpu)
     assert counts["waits_without_sync"] == 0
-    assert counts["kernels_per_step"] <= 7
+    assert counts["kernels_per_step"] <= 9  # two of them follow the script's own writes
     assert 8 <= counts["bytes_down"] < 8.5  # a weight and its mean gradient, and some buffers
     assert counts["blocking_bytes"] < 0.2  # the guard's norms
 

@@ -23,7 +23,6 @@ class Network(nn.Module):
 
 
 class Ordinary:
-    is_counted = True  # whether gossipd can count the records of `evaluate`
     names_optimizer = True
 
     def __init__(self):
@@ -85,8 +84,6 @@ class CompiledAfterAttach(Ordinary):
 
 
 class CompiledFunction(Ordinary):
-    is_counted = False
-
     def predict(self, x):
         return torch.compile(Ordinary.predict, fullgraph=True)(self, x)
 

@@ -89,7 +89,7 @@ def test_the_only_peer_has_the_same_weights_and_graphs(learner, training, graphs
     assert script.peer.finished
     torch.testing.assert_close(weights, expected_weights, rtol=0, atol=0)
     assert graph_count == expected_graphs
-    assert evaluation.counted == (HELD_OUT if script.is_counted else 0)
+    assert evaluation.counted == HELD_OUT
     traced = filter(None, (code() for code in torch._dynamo.convert_frame.input_codes.seen))
     package = Path(gossipd.__file__).parent
     assert not [code for code in traced if package in Path(code.co_filename).parents]

@@ -1,7 +1,6 @@
 """What a streaming script has trained or edited must arrive, whatever happens within the turn."""
 
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import numpy
 import pytest
@@ -9,7 +8,6 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.script.model.script_writes import ScriptWrites
 from learner.job.plans import Turn
 from learner.job.streaming import Fragment, Stream
 from learner.protocol.messages import Contribution, Evaluate, Failed, Mix, RunLocal, Snapshot
@@ -61,7 +59,7 @@ def counting(steps, *, last_value=None):
 
 
 @pytest.mark.parametrize("pruned_at", [11, 13, 15, 17])
-def test_a_loan_keeps_the_zeros_that_have_not_left_yet(folder, training, pruned_at):
+def test_pruned_weights_stay_zero(folder, training, pruned_at):
     pruned = torch.arange(400) % 3 == 0
 
     def train():
@@ -83,38 +81,6 @@ def test_a_loan_keeps_the_zeros_that_have_not_left_yet(folder, training, pruned_
 
     weights, _ = final_model(folder, training, train)
     assert (weights == 0).equal(pruned)
-
-
-def test_a_loan_keeps_the_change_of_a_weight_that_is_zero_in_the_joint_model(folder, training):
-    def train():
-        model = nn.Linear(40, 1, bias=False)
-        nn.init.zeros_(model.weight)
-        optimizer = torch.optim.SGD(model.parameters(), 1.0)
-        peer = gossipd.attach(model, optimizer)
-        while not peer.finished:
-            model.weight.grad = torch.full((1, 40), -1.0 if peer.steps_done == STEPS else 0.0)
-            optimizer.step()
-            peer.step()
-        return model.weight.detach()[0]
-
-    weights, _ = final_model(folder, training, train, algorithm="dpsgd")
-    assert weights.round().tolist() == [1] * 40
-
-
-@pytest.mark.parametrize("is_own", [False, True])
-def test_a_step_in_another_thread_counts_only_if_it_trains_the_scripts_weights(is_own):
-    own, other = (nn.Parameter(torch.zeros(1)) for _ in range(2))
-    trained = own if is_own else other
-    trained.grad = torch.ones(1)
-    writes = ScriptWrites()
-    writes.follow([own])
-    writes.on_sent((0, 1), {0})
-    writes.resume()
-    with ThreadPoolExecutor() as thread:
-        thread.submit(torch.optim.SGD([trained], 1.0).step).result()
-    nn.init.ones_(own)  # after the script's own step, this is a part of that step
-    writes.pause()
-    assert writes.edited({0}) == (set() if is_own else {0})
 
 
 def test_a_script_knows_before_each_step_whether_that_ends_a_turn(folder, training):
@@ -153,7 +119,7 @@ def test_an_evaluation_does_not_cost_the_steps_that_it_waits_for(learner, traini
     begin(learner)
     run_legs(learner, 2, [0])
     evaluated = learner.ask(Evaluate())[0]
-    assert evaluated.seconds == learner.inside._session._script.evaluation_s
+    assert evaluated.seconds == learner.inside._session._script.scores.evaluation_s
     learner.finish()
 
 
@@ -236,7 +202,9 @@ def test_a_script_is_not_told_of_a_model_that_has_buffers_of_its_own(learner, tr
         while not peer.finished:
             model(torch.randn(4, 4)).square().sum().backward()
             optimizer.step()
-            seen.append((peer.step(), peer.is_joint))
+            if peer.step():
+                with peer.joint_model():
+                    seen.append(peer.is_joint)
 
     script = training(train)
     learner.configure(rounds=20, **JOB)
@@ -249,8 +217,7 @@ def test_a_script_is_not_told_of_a_model_that_has_buffers_of_its_own(learner, tr
     run_legs(learner, 3, range(2))
     learner.finish()
     script.ended()
-    assert (True, True) in seen
-    assert (True, False) not in seen
+    assert seen[:2] == [False, True]
 
 
 def test_a_script_with_arrays_goes_on_after_a_streamed_entry(learner, training):
@@ -266,96 +233,3 @@ def test_a_script_with_arrays_goes_on_after_a_streamed_entry(learner, training):
     assert learner.ask(RunLocal(2, turn=Turn()))[0].steps == STEPS
     learner.finish()
     script.ended()
-
-
-def editing(edit, *, at, untracked=True):
-    """Return a script whose 4 layers each fill a fragment. It takes small random steps."""
-
-    def train():
-        random = torch.Generator().manual_seed(0)
-        weights = nn.ParameterList(torch.ones(20, 10) for _ in range(4))
-        optimizer = torch.optim.SGD(weights.parameters(), 0.001)
-        peer = gossipd.attach(weights, optimizer)
-        while not peer.finished:
-            for weight in weights:
-                weight.grad = torch.randn(20, 10, generator=random)
-            optimizer.step()
-            if peer.steps_done in at:
-                for weight in weights:
-                    edit(weight.data if untracked else weight.detach())
-            peer.step()
-        return torch.stack(list(weights)).detach()
-
-    return train
-
-
-@pytest.mark.parametrize("step", [11, 12, 18, 19, 21, 24, 39])
-@pytest.mark.parametrize("rows", [slice(None), slice(3, 4)], ids=["all rows", "one row"])
-def test_an_edit_reaches_every_fragment(folder, training, step, rows):
-    script = editing(lambda weight: weight[rows].mul_(-2), at=[step])
-    weights, joint = final_model(folder, training, script, algorithm="dpsgd")
-    expected = torch.ones(4, 20, 10)
-    expected[:, rows] = -2
-    assert weights.flatten().equal(joint)
-    assert (weights - expected).abs().max() < 0.1
-
-
-@pytest.mark.parametrize("step", [11, 12, 18, 19, 21, 24, 39])
-def test_a_loaded_value_arrives_however_little_it_differs(folder, training, step):
-    def train():
-        weights = nn.ParameterList(torch.zeros(8) for _ in range(4))
-        optimizer = torch.optim.SGD(weights.parameters(), 1.0)
-        peer = gossipd.attach(weights, optimizer)
-        while not peer.finished:
-            for weight in weights:  # the last value stands still
-                weight.grad = torch.tensor([-1.0, 1, -1, 1, -1, 1, -1, 0])
-            optimizer.step()
-            if peer.steps_done == step:
-                for weight in weights:
-                    weight.detach()[7] = 1
-            peer.step()
-        return torch.stack(list(weights)).detach()
-
-    weights, _ = final_model(folder, training, train, algorithm="dpsgd")
-    assert weights[:, 7].tolist() == pytest.approx([1] * 4, abs=0.2)
-
-
-@pytest.mark.parametrize("untracked", [True, False])
-def test_what_a_script_does_after_each_step_is_no_edit(folder, training, monkeypatch, untracked):
-    script = editing(lambda weight: weight.mul_(0.9), at=range(40), untracked=untracked)
-    weights, _ = final_model(folder, training, script, algorithm="dpsgd")
-    monkeypatch.setattr("gossipd.script.transport.fragments.Fragments._edited", lambda *_: set())
-    assert weights.equal(final_model(folder, training, script, algorithm="dpsgd")[0])
-
-
-class ForeignSGD(torch.optim.SGD):
-    """gossipd takes the lookahead back from what such an optimizer leaves unchanged."""
-
-
-@pytest.mark.parametrize(("written_at", "edits"), [((), 0), ((13, 21, 29), 1)])
-def test_neither_a_lookahead_nor_a_write_in_each_turn_stops_the_results(
-    folder, training, monkeypatch, written_at, edits
-):
-    """One tensor spans all fragments."""
-    found = []
-    edited = ScriptWrites.edited
-
-    def note_edited(writes, numbers):
-        found.append(edited(writes, numbers))
-        return found[-1]
-
-    def train():
-        model = nn.Linear(32, 1, bias=False)
-        optimizer = ForeignSGD(model.parameters(), 0.01)
-        peer = gossipd.attach(model, optimizer)
-        while not peer.finished:
-            model.weight.grad = torch.ones_like(model.weight)
-            optimizer.step()
-            if peer.steps_done in written_at:
-                model.load_state_dict(model.state_dict())
-            peer.step()
-
-    monkeypatch.setattr(ScriptWrites, "edited", note_edited)
-    final_model(folder, training, train)
-    assert len(found) > 12
-    assert sum(map(len, found)) == edits

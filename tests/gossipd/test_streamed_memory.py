@@ -11,20 +11,16 @@ from torch import nn
 import gossipd
 from gossipd.script.guard.recovery import Recovery
 from gossipd.script.hooks.optimizers import Optimizers
-from gossipd.script.model.buckets import PIECE_VALUES
-from gossipd.script.model.tensors import Tensors
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.segments import Segments
-from gossipd.script.turns.loan import Loans
-from gossipd.system.scratch import IN_MEMORY
 from learner.exchange.sliced.reducer import Reducer
 from learner.script.shared_model import SharedModel
 from tests.gossipd import streamed_script
 from tests.gossipd.conftest import LIMIT_S, LearnerThread
 from tests.gossipd.test_large_models import use_files
-from tests.gossipd.test_streamed_turns import constant_gradients, final_model, stream
+from tests.gossipd.test_streamed_turns import final_model, stream
 
 WIDTH = 512
 FRAGMENTS = (4, 4, 1, 1, 4, 8, 8)  # of each turn
@@ -103,15 +99,6 @@ def test_no_released_value_is_used(folder, training, monkeypatch):
 
 
 @on_linux
-def test_a_loan_keeps_the_unsent_change_in_a_file(folder, training, monkeypatch):
-    expected, _ = final_model(folder, training, constant_gradients([]))
-    sizes = use_files(monkeypatch)
-    weights, _ = final_model(folder, training, constant_gradients([]))
-    assert weights.equal(expected)
-    assert sizes.count(64) == 4  # 30 values in bfloat16, aligned; once in each streamed turn
-
-
-@on_linux
 def test_the_guard_sets_a_model_and_its_momentum_aside_in_files(tmp_path, monkeypatch):
     sizes = use_files(monkeypatch)
     model = nn.Linear(8, 1, bias=False)
@@ -128,20 +115,3 @@ def test_the_guard_sets_a_model_and_its_momentum_aside_in_files(tmp_path, monkey
     assert sizes == [32, 32]
     assert model.weight[0].equal(1 - torch.arange(8.0) / 2)
     assert optimizer.state[model.weight]["momentum_buffer"][0].equal(torch.arange(8.0))
-
-
-@pytest.mark.parametrize("kernel", [1, 2])
-@pytest.mark.parametrize("order", [torch.contiguous_format, torch.channels_last])
-def test_a_loan_returns_the_change_of_a_tensor_with_several_pieces(order, kernel):
-    shape = (3, PIECE_VALUES // 2, kernel, kernel)
-    generator = torch.Generator().manual_seed(0)
-    own, joint = torch.randint(-9, 10, (2, *shape), generator=generator).float()
-    weight = nn.Parameter(own.clone(memory_format=order))
-    loans = Loans(Ranks())
-    vector = memoryview(joint.numpy()).cast("B")
-    loans.lend(Tensors({"weight": weight}, Ranks()), vector, IN_MEMORY, buffers=False)
-    assert weight.equal(joint)
-    weight.data += 0.5
-    loans.add_back()
-    is_own_zero = (own == 0) & (joint != 0)
-    assert weight.equal((own + 0.5).masked_fill(is_own_zero, 0))

@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 import gossipd
-from learner.exchange.sliced.streaming import _Part
+from learner.exchange.sliced import member
 from learner.job.plans import Turn
 from learner.job.streaming import Fragment, Stream
 from learner.protocol.messages import Contribution, Failed, Mix, RunLocal, SaveCheckpoint, Snapshot
@@ -106,10 +106,8 @@ def test_a_tensor_is_cut_alike_in_any_order_and_in_shards(folder, training, form
         assert 0.4 < written[1] / sum(written) < 0.5
     else:
         assert not any(written[1:])
-    # After a loan, each shard keeps its own bounds, which moves a few extreme values by a step.
     for model in models:
-        assert (model - plain).abs().quantile(0.9) < 5e-4
-        assert (model - plain).abs().max() < (5e-3 if "fsdp" in form else 5e-4)
+        assert (model - plain).abs().max() < 5e-4
 
 
 def constant_gradients(seen=None):
@@ -142,24 +140,24 @@ def test_a_result_overwrites_only_the_steps_of_its_flight(folder, training):
 
 
 @pytest.mark.quick
-def test_a_script_borrows_the_joint_model_after_each_turn(folder, training):
+def test_a_script_is_told_of_each_turns_end_and_is_joint_only_at_the_last(folder, training):
     seen = []
     final_model(folder, training, constant_gradients(seen))
     assert [step for _, _, step in seen] == list(range(1, ROUNDS * STEPS + 1))
-    assert all(is_told == is_joint for is_told, is_joint, _ in seen)
-    assert [step for is_told, _, step in seen if is_told] == [10, 18, 26, 34, 40]
+    assert [step for is_told, _, step in seen if is_told] == [8, 18, 26, 34, 40]
+    assert [step for _, is_joint, step in seen if is_joint] == [40]
 
 
 @pytest.mark.quick
 def test_the_mean_gradient_is_right_although_the_fragments_change(folder, training, monkeypatch):
     means = []
-    end_turn = _Part.end_turn
+    end_turn = member._end_turn
 
-    def note_gradient(part, round, gradient, **options):
+    def note_gradient(sync, gradient, round, **options):
         means.append(None if gradient is None else set(gradient[0].tolist()))
-        end_turn(part, round, gradient, **options)
+        end_turn(sync, gradient, round, **options)
 
-    monkeypatch.setattr(_Part, "end_turn", note_gradient)
+    monkeypatch.setattr(member, "_end_turn", note_gradient)
     seen = []
     fragments = (4, 4, 8, 3, 1, 1, 8, 4)
     weights, joint = final_model(folder, training, constant_gradients(seen), fragments=fragments)

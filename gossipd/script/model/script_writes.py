@@ -1,82 +1,138 @@
-"""Notices which weights a script itself has written, outside its optimizers' steps.
+"""Tells a script's own writes to a fragment in flight from its optimizers' steps.
 
-torch counts the in-place writes of each tensor, except those through `.data`. Reading that count
-needs no device. It is compared across each stretch in which only the script's own code runs.
+Theory of operation. Each value in flight has a *shadow*. The value is subtracted from it before an
+optimizer's step, and added again afterwards. So a step leaves the shadow equal to the value, and
+the two differ by exactly what the script has written between the steps. Only values are compared,
+so it does not matter how it writes: in place, through `.data`, or by assigning another tensor.
+Weights that it swaps out and back are not written.
 
 Rules kept here:
-- if a tensor was also written since its fragment last left, the write is a part of the steps, as a
-  clamp is. So are all steps of a script without an optimizer.
+- a step costs two passes over the fragment, and no wait for a device;
+- all that happens within `optimizer.step`, also in its hooks, is a part of the step;
+- without an optimizer of torch, every change is a write.
 """
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from gossipd.script.hooks.optimizers import weights_in
-from gossipd.script.hooks.step_hooks import listen_to_steps
-from gossipd.script.model.pieces import Range
+from gossipd.script.hooks.optimizers import Optimizers, weights_in
+from gossipd.script.hooks.step_hooks import hook_steps, listen_to_steps
+from gossipd.script.model.pieces import Piece
+from gossipd.script.model.tensors import Tensors, local_shard
+from gossipd.script.subclasses import plain
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
+@dataclass(slots=True)
+class _Followed:
+    """This process's values of one piece."""
+
+    piece: Piece
+    current: Callable[[], Tensor]  # finds the tensor that the model has in the piece's place
+    shadow: Tensor
+    # What is changing the values, which the shadow then lacks; None while the script has them.
+    writer: object = None
+
+    def refreshed(self) -> Piece:
+        """Return the piece of the tensor that the model has now."""
+        if (weight := self.current()) is not self.piece.weight:
+            self.piece = replace(self.piece, weight=weight)
+        return self.piece
+
+
 class ScriptWrites:
-    """Follows the writes of one script. Weights are known by their numbers in the model."""
+    """The writes of one script."""
 
-    def __init__(self) -> None:
-        self._weights: Sequence[Tensor] = ()
-        self._counts: list[int] = []  # when the script got control; empty while it has none
-        self._thread = 0  # that which got control
-        self._flight = 0  # counts the fragments that have left
-        self._written_in: dict[int, int] = {}  # by weight: the flight of its last write
-        self._last_flights: dict[Range, int] = {}  # by fragment
-        self._recurring: set[int] = set()  # those in flight that were written before they left
+    def __init__(self, tensors: Tensors, optimizers: Optimizers | None) -> None:
+        self._tensors = tensors
+        self._optimizers = optimizers
+        self._followed: list[_Followed] = []
 
-    def follow(self, weights: Sequence[Tensor]) -> None:
-        """Watch these weights from now on. Without any, a step costs nothing."""
-        if weights and not self._weights:
+    def follow(self, pieces: Sequence[Piece]) -> None:
+        """Count the writes to these pieces from now on. Without any, a step costs nothing."""
+        import torch
+
+        self._followed = []  # frees the last shadows first
+        if pieces:
             listen_to_steps(self)
-        self._weights = weights
-        self._counts = []
+        with torch.inference_mode(False):  # later steps change the shadows
+            self._followed = [
+                _Followed(piece, self._tensors.finder_of(piece.weight), _values_of(piece).clone())
+                for piece in pieces
+            ]
 
-    def resume(self) -> None:
-        """Call this when the script gets control back from an optimizer or from gossipd."""
-        self._thread = threading.get_ident()
-        self._counts = self._read_counts()
+    def forget(self) -> None:
+        """Drop the writes so far, because gossipd has replaced the weights."""
+        self.follow([followed.refreshed() for followed in self._followed])
 
-    def pause(self) -> None:
-        """Call this before an optimizer or gossipd may write."""
-        if self._counts:
-            pairs = enumerate(zip(self._counts, self._read_counts(), strict=True))
-            for number, (before, now) in pairs:
-                if before != now:
-                    self._written_in[number] = self._flight
-        self._counts = []
+    def take(self) -> list[tuple[Piece, Tensor]]:
+        """Stop following. Return each piece with the sum of the writes to its values."""
+        self._hand_to(self, self._followed)
+        writes = [(followed.piece, followed.shadow.neg_()) for followed in self._followed]
+        self._followed = []
+        return writes
+
+    @contextmanager
+    def ignoring(self) -> Iterator[None]:
+        """Count nothing that this block changes."""
+        self._hand_to(self, self._followed)
+        try:
+            yield
+        finally:
+            self._take_back(self)
 
     def before_step(self, optimizer: Any) -> None:
         """Another thread may train another model, and so calls this at any moment."""
-        is_own_thread = threading.get_ident() == self._thread
-        if is_own_thread or not weights_in([optimizer]).isdisjoint(map(id, self._weights)):
-            self.pause()
+        if not self._followed:
+            return
+        trained = weights_in([optimizer])
+        stepped = [each for each in self._followed if id(each.piece.weight) in trained]
+        if stepped:
+            hook_steps(optimizer, None, self._after_step)
+            self._hand_to(optimizer, stepped)
 
-    def on_sent(self, part: Range, numbers: set[int]) -> None:
-        """Note that a fragment with values of these weights has left."""
-        self._recurring = self._written_since(self._last_flights.get(part, 0), numbers)
-        self._flight += 1
-        self._last_flights[part] = self._flight
+    def after_wrappers(self) -> None:
+        """Call this when the wrappers around a step, which may run no hooks, have ended too."""
+        self._take_back(self._optimizers)
 
-    def edited(self, numbers: set[int]) -> set[int]:
-        """Return which of the weights in flight were edited since they left."""
-        return self._written_since(self._flight, numbers) - self._recurring
+    def _after_step(self, optimizer: Any, *_: Any) -> None:
+        if self._optimizers is None or not self._optimizers.is_in_step:
+            self._take_back(optimizer)
+            return
+        for followed in self._followed:
+            if followed.writer is optimizer:
+                followed.writer = self._optimizers
 
-    def _written_since(self, flight: int, numbers: set[int]) -> set[int]:
-        return {number for number in numbers if self._written_in.get(number, -1) >= flight}
+    def _hand_to(self, writer: object, candidates: Sequence[_Followed]) -> None:
+        handed = [followed for followed in candidates if followed.writer is None]
+        self._add_values(handed, sign=-1)
+        for followed in handed:
+            followed.writer = writer
 
-    def _read_counts(self) -> list[int]:
-        """A tensor that was made in inference mode has no count."""
-        return [
-            0 if weight.is_inference() else weight._version  # noqa: SLF001
-            for weight in self._weights
-        ]
+    def _take_back(self, writer: object) -> None:
+        taken = [each for each in self._followed if each.writer is writer and writer is not None]
+        self._add_values(taken, sign=1)
+        for followed in taken:
+            followed.writer = None
+
+    def _add_values(self, followed: Sequence[_Followed], *, sign: int) -> None:
+        import torch
+
+        if not followed:
+            return
+        values = [_values_of(each.refreshed()) for each in followed]
+        for each, own in zip(followed, values, strict=True):
+            if each.shadow.shape != own.shape:  # the tensor has another memory format now
+                each.shadow = torch.full_like(own, torch.nan)
+            each.shadow = each.shadow.to(own)
+        torch._foreach_add_([each.shadow for each in followed], values, alpha=sign)
+
+
+def _values_of(piece: Piece) -> Tensor:
+    return plain(local_shard(piece.values))

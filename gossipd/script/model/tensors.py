@@ -220,8 +220,8 @@ class Tensors:
         """Add the mixing's change to the buffers, so that they keep what they have gathered since
         they were sent, such as BatchNorm's statistics.
 
-        A buffer whose mixed values are all non-negative may be a variance, which must stay
-        positive. So a value that the change would make 0 or negative gets its mixed value instead.
+        A buffer whose mixed values are all non-negative may be a variance or a mask. So the change
+        takes no value below 0: a positive one gets its mixed value instead, and a zero stays.
         """
         # All processes gather each buffer, but only the first has parts to compute with.
         wholes = (
@@ -236,7 +236,8 @@ class Tensors:
         for values, (new, change) in on_host(needed, self._bucket_values):
             change.add_(values)
             if (new >= 0).all():
-                change.copy_(change.where(change > 0, new))
+                is_kept = (change > 0) | (values < 0)
+                change.copy_(change.where(is_kept, new * (values > 0)))
         self.load_shards(self._own(changes), drops_noise=False)  # which has the new values by now
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
@@ -332,6 +333,16 @@ class Tensors:
                 )
             self._parameters[name] = current
         return list(self._parameters.values())
+
+    def finder_of(self, weight: torch.Tensor) -> Callable[[], torch.Tensor]:
+        """Return a function that looks up only one of the `current_parameters` again."""
+        name = next(name for name, known in self._parameters.items() if known is weight)
+
+        def find() -> torch.Tensor:
+            current = self._current(name, weight)
+            return current if current is not None and current.shape == weight.shape else weight
+
+        return find
 
     def _current_buffers(self) -> list[torch.Tensor]:
         """Return the buffers that the model has now.

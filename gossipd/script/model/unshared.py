@@ -54,6 +54,10 @@ FROZEN = (
     "training changes {0}. Parameters without gradients are not exchanged, so the owners' models"
     " differ. At all peers, attach with shared={1} to exchange them, or list them as personal"
 )
+UNFROZEN = (
+    "{0} was unfrozen, but the run has ended before it was exchanged, so the owners' models differ"
+    " in it, and exports lack it. Unfreeze it earlier, or attach with shared={1} at all peers"
+)
 OTHERS = (
     "training changes {0}. Only finite floating-point buffers in the state_dict() are exchanged, so"
     " the owners' models differ. Register them as such before attach, or attach with personal={1}"
@@ -117,11 +121,13 @@ class UnsharedWatcher:
             for weight in self._trained.parameters().values()
             if weight.is_floating_point()
         }
-        # A changed parameter is frozen, or it would be exchanged. The others are buffers, integer
-        # parameters and plain attributes. Each warning lists names, and then patterns for `attach`.
-        frozen = [name for name, tensor in changed.items() if id(tensor) in parameter_ids]
-        others = [name for name in changed if name not in frozen]
-        for text, names in ((FROZEN, frozen), (OTHERS, others)):
+        # The others are buffers, integer parameters and plain attributes.
+        # Each warning lists names, and then patterns for `attach`.
+        parameters = [name for name, tensor in changed.items() if id(tensor) in parameter_ids]
+        unfrozen = [name for name in parameters if changed[name].requires_grad]
+        frozen = [name for name in parameters if name not in unfrozen]
+        others = [name for name in changed if name not in parameters]
+        for text, names in ((UNFROZEN, unfrozen), (FROZEN, frozen), (OTHERS, others)):
             if names:
                 self._say_once(text.format(short_list(names), json.dumps(self._patterns(names))))
 

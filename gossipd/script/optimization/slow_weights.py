@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.optimizers import MOMENTUM_KEYS, Optimizers
-from gossipd.script.model.fingerprint import sample_of
+from gossipd.script.model.fingerprint import Fingerprint, sample_of
 from gossipd.script.model.selection import is_ordinary
 from gossipd.script.model.tensors import local_shard
 from gossipd.script.subclasses import add_to, assign, is_wrapper, plain
@@ -99,31 +99,44 @@ def find_copies(optimizers: Iterable[Any]) -> list[Copy]:
 
 @contextlib.contextmanager
 def hiding_copies(optimizers: Sequence[Any]) -> Iterator[None]:
-    """Put each weight itself in the place of its copies for this block. So `optimizer.eval()`, or a
-    swap for an average, leaves the weights as they are."""
+    """Give the copies the values of their weights for this block. So `optimizer.eval()`, or a swap
+    for an average, leaves the weights as they are."""
     copies = find_copies(optimizers)
     originals = [copy.state[copy.key] for copy in copies]
-    training = [optimizer for optimizer in optimizers if _is_in_train_mode(optimizer)]
     for copy in copies:
-        copy.state[copy.key] = copy.weight.detach()
+        copy.state[copy.key] = copy.weight.detach().clone()
     try:
         yield
     finally:
-        # A later `train()` would move the weights, although this block's `eval()` has not.
-        for optimizer in training:
-            optimizer.train()
         for copy, original in zip(copies, originals, strict=True):
             copy.state[copy.key] = original
 
 
+@contextlib.contextmanager
+def keeping_modes(optimizers: Sequence[Any], weights: Fingerprint) -> Iterator[None]:
+    """Set the optimizers' flags back after a block that has left the `weights` as they were.
+
+    A flag may say that `eval()` has moved the weights. A later `train()` would then move them back,
+    although they are where they were.
+    """
+    tables = [
+        table for each in optimizers for table in (vars(each), *getattr(each, "param_groups", ()))
+    ]
+    flags = [
+        (table, key, value)
+        for table in tables
+        for key, value in table.items()
+        if isinstance(value, bool | str)
+    ]
+    yield
+    changed = [(table, key, value) for table, key, value in flags if table.get(key) != value]
+    if changed and weights.matches():
+        for table, key, value in changed:
+            table[key] = value
+
+
 def _has_modes(optimizer: Any) -> bool:
     return hasattr(optimizer, "train") and hasattr(optimizer, "eval")
-
-
-def _is_in_train_mode(optimizer: Any) -> bool:
-    """Read the flag in which schedule-free optimizers keep their mode."""
-    tables = [vars(optimizer), *getattr(optimizer, "param_groups", ())]
-    return _has_modes(optimizer) and any(table.get("train_mode") for table in tables)
 
 
 def _known_keys(optimizer: Any) -> set[str]:

@@ -4,9 +4,12 @@ After each leg, one fragment leaves. Its result comes some steps later, and over
 segment `model` always has the joint model, and the script's own weights differ from it.
 
 Rules kept here:
-- a weight that the script has set to zero while its fragment was in flight stays zero;
-- a tensor that it has edited in flight keeps its values (`gossipd.script.model.flight_edits`);
-- a buffer keeps what it has gathered in flight, as after any overlap;
+- a result replaces only what optimizers have done in flight. A weight that the script has written
+  keeps its value, which leaves in the next turn (`gossipd.script.model.script_writes`);
+- a tensor that no optimizer trains, such as a buffer or a moving average, gets the result and keeps
+  what it has gathered in flight, as after any overlap;
+- a fragment is *behind* if writes have kept a part of its result out. Only one may be behind, and
+  only for a turn. Otherwise the owners' models would drift apart, so the streaming ends;
 - a leg works only on its fragment. So streaming costs a script no more than one exchange a turn;
 - each weight comes down from a device once. In a script of one process, the next steps do not
   wait for it.
@@ -15,17 +18,19 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from gossipd.script.model.buckets import COPY_VALUES, Bucket, Downloads, batches, norms
-from gossipd.script.model.flight_edits import Sample, edited_tensors, take_samples
+from gossipd.script.hooks.optimizers import Optimizers, weights_in
+from gossipd.script.model.buckets import Downloads, norms
 from gossipd.script.model.pieces import Piece, Range, pieces_in
 from gossipd.script.model.script_writes import ScriptWrites
 from gossipd.script.model.shares import Shares
-from gossipd.script.model.tensors import Ranges, Tensors, dimension, local_shard
+from gossipd.script.model.tensors import Ranges, Tensors, dimension, local_shard, overlaps
 from gossipd.script.processes.ranks import Ranks
-from gossipd.script.subclasses import plain
+from gossipd.script.subclasses import assign, plain
+from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.requests import Leg
 from gossipd.script.transport.segments import BYTES_PER_VALUE, FragmentAreas
@@ -33,14 +38,32 @@ from gossipd.script.transport.segments import BYTES_PER_VALUE, FragmentAreas
 if TYPE_CHECKING:
     from torch import Tensor
 
+NOT_STREAMED = (
+    "this script keeps changing its weights outside of optimizer.step, so its model is no longer"
+    " streamed, and all owners wait for each exchange. To stream, use an optimizer of torch, and"
+    " clamp or mask in optimizer.register_step_post_hook (gossipd manual training)"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Written:
+    """A piece that the script has written in flight."""
+
+    piece: Piece
+    change: Tensor  # the sum of the writes
+    values: Tensor  # as the script had them when the result came
+
 
 class Fragments:
     """The fragments of one attachment. All processes call these methods."""
 
     def __init__(
-        self, tensors: Tensors, attachment: Attachment, ranks: Ranks, writes: ScriptWrites
+        self, tensors: Tensors, attachment: Attachment, ranks: Ranks, optimizers: Optimizers | None
     ) -> None:
-        self._writes = writes
+        self.writes = ScriptWrites(tensors, optimizers)
+        self.may_stream = True
+        """False once the script's writes have ended the streaming."""
+        self._optimizers = optimizers
         self._tensors = tensors
         self._ranks = ranks
         self._trained = dimension(tensors.parameters)
@@ -54,9 +77,7 @@ class Fragments:
         self.has_moved = False
         """Whether any fragment has differed from the joint model when it left."""
         self._in_flight: Leg | None = None
-        # For each piece in flight: where it was zero when it left; None for nowhere.
-        self._sent_zeros: list[Tensor | None] = []
-        self._sent_samples: list[Sample] = []
+        self._behind: Range | None = None
 
     def weights_beginning_in(self, part: Range) -> list[Tensor]:
         """Return the parameters whose first value is in a range."""
@@ -75,26 +96,27 @@ class Fragments:
         area = None if self.areas is None else self.areas.values
         downloads.start(self._outgoing(pieces, area), self._write_values)
         self._in_flight = leg
-        self._sent_samples = self._samples(pieces, leg.weights)
-        self._writes.on_sent(leg.weights, self._numbers_in(leg.weights))
-        self._sent_zeros = [None] * len(pieces)
-        for bucket, _, numbers, zeros in _zeros_in(pieces):
-            for number, mask in zip(numbers, bucket.views(zeros), strict=True):
-                self._sent_zeros[number] = mask
+        self.writes.follow(pieces)
 
-    def load(self, changed: Ranges, *, keeps_edits: bool) -> list[Range]:
+    def forget_flight(self) -> None:
+        """Expect no result, because the whole model is loaded or handed over."""
+        self._in_flight = None
+        self._behind = None
+        self.writes.follow(())
+
+    def load(self, changed: Ranges) -> list[Range]:
         """Overwrite these ranges by the joint model's, and return those that have weights. A script
         that has missed entries gets several fragments at once."""
         segments = self._first_segments
         model = None if segments is None else segments.model
         leg = self._in_flight
         self._in_flight = None
+        kept = self._kept_writes()
         weights = []
         for start, stop in changed:
             if start < self._trained:
                 weights.append((start, min(stop, self._trained)))
-                is_result = leg is not None and leg.weights == weights[-1]
-                self._load_weights(weights[-1], is_result=is_result, keeps_edits=keeps_edits)
+                self._load_weights(weights[-1])
             if stop <= max(start, self._trained):
                 continue
             buffers = max(start, self._trained), stop
@@ -103,7 +125,8 @@ class Fragments:
                 self._tensors.add(model, sent, buffers=True, ranges=[buffers])
             else:
                 self._tensors.replace(model, buffers=True, ranges=[buffers])
-        self._sent_zeros = []
+        if leg is not None and any(overlaps(*leg.weights, [part]) for part in weights):
+            self._restore(leg.weights, kept)
         self.shares.wait_for_all()
         return weights
 
@@ -139,62 +162,48 @@ class Fragments:
             if (pair := self.shares.outgoing(piece, values, flat)) is not None:
                 yield pair
 
-    def _samples(self, pieces: list[Piece], part: Range) -> list[Sample]:
-        weights = self._tensors.current_parameters()
-        numbers = {id(weight): number for number, weight in enumerate(weights)}
-        return take_samples(
-            (numbers[id(piece.weight)], values, joint)
-            for piece in pieces
-            for values, joint in self._outgoing([piece], self._joint_from(part))
-        )
-
-    def _edited(self, pieces: list[Piece], part: Range) -> set[int]:
-        """Return the ids of the weights that the script has edited in flight."""
-        weights = self._tensors.current_parameters()
-        numbers = edited_tensors(self._sent_samples, self._samples(pieces, part), self._ranks)
-        numbers = numbers.union(*self._ranks.collected(self._writes.edited(self._numbers_in(part))))
-        return {id(weights[number]) for number in numbers}
-
-    def _numbers_in(self, part: Range) -> set[int]:
-        """Return the numbers of the weights that have values in a range, in any process."""
-        weights = self._tensors.current_parameters()
-        ids = {id(piece.weight) for piece in pieces_in(weights, part)}
-        return {number for number, weight in enumerate(weights) if id(weight) in ids}
-
     def _write_values(self, pairs: Iterable[tuple[Tensor, Tensor]]) -> None:
         self.has_moved |= self._tensors.write_all(pairs, is_loaded=True)
 
-    def _load_weights(self, part: Range, *, is_result: bool, keeps_edits: bool) -> None:
+    def _load_weights(self, part: Range) -> None:
         import torch
 
-        pieces = self._pieces(part)
-        pruned = []
-        if is_result and len(pieces) == len(self._sent_zeros):
-            for bucket, shards, numbers, zeros in _zeros_in(pieces):
-                sent_zeros = [self._sent_zeros[number] for number in numbers]
-                pruned.append((bucket, shards, zeros > bucket.gather(sent_zeros, torch.bool)))
+        incoming = self.shares.incoming(self._pieces(part), self._joint_from(part), torch.float32)
+        shards = ((piece, local_shard(piece.values), values) for piece, values in incoming)
+        self._tensors.load_shards(
+            (local, piece.merged(local, values).float()) for piece, local, values in shards
+        )
 
-        edited = self._edited(pieces, part) if is_result and keeps_edits else set()
+    def _kept_writes(self) -> list[_Written]:
+        """Return the pieces that the script has written in flight. Waits for the device."""
+        writes = self.writes.take()
+        sizes = norms([change for _, change in writes], math.inf)
+        return [
+            _Written(piece, change, plain(local_shard(piece.values)).clone())
+            for (piece, change), size in zip(writes, sizes, strict=True)
+            if size != 0
+        ]
 
-        def results() -> Iterator[tuple[Tensor, Tensor]]:
-            source = self._joint_from(part)
-            for piece, values in self.shares.incoming(pieces, source, torch.float32):
-                local = local_shard(piece.values)
-                if id(piece.weight) not in edited:
-                    yield local, piece.merged(local, values).float()
-
-        self._tensors.load_shards(results())
-        for bucket, shards, is_pruned in pruned:
-            bucket.scatter(bucket.gather(shards, bucket.dtype).masked_fill_(is_pruned, 0.0), shards)
-
-
-def _zeros_in(pieces: list[Piece]) -> Iterator[tuple[Bucket, list[Tensor], list[int], Tensor]]:
-    """Yield batches of this process's pieces: their bucket, values and numbers, and the flat mask
-    of their zeros. On the CPU, a piece without a zero is left out, which is quicker. On a device,
-    finding that out would wait for all steps."""
-    numbered = ((local_shard(piece.values), number) for number, piece in enumerate(pieces))
-    for shards, numbers in batches(numbered, COPY_VALUES):
-        if shards[0].is_cpu and plain(shards[0]).count_nonzero() == shards[0].numel():
-            continue
-        bucket = Bucket(shards)
-        yield bucket, shards, numbers, bucket.gather(shards, bucket.dtype) == 0
+    def _restore(self, part: Range, kept: Sequence[_Written]) -> None:
+        """Put the writes back after a fragment's result."""
+        trained = weights_in(self._optimizers.with_wrappers if self._optimizers else ())
+        has_optimizer = not trained.isdisjoint(map(id, self._tensors.current_parameters()))
+        has_whole_result = True
+        for written in kept:
+            piece = written.piece
+            local = local_shard(piece.values)
+            result = plain(local)
+            if has_optimizer and id(piece.weight) not in trained:
+                values = result + written.change
+            else:
+                values = written.values.where(written.change != 0, result)
+                has_whole_result &= values.equal(result)
+            assign(local, piece.merged(local, values))
+        if self._ranks.all(has_whole_result):
+            if self._behind is not None and overlaps(*self._behind, [part]):
+                self._behind = None
+            return
+        if self._behind is not None and self.may_stream:
+            self.may_stream = False
+            say(NOT_STREAMED)
+        self._behind = part

@@ -16,9 +16,7 @@ class Leg:
     - `first_step`: the number of the turn's steps before this leg;
     - `steps`: the steps of this leg, including those that were taken in the last overlap;
     - `weights`, `buffers`: the ranges of the vector that the fragment has;
-    - `corrected`: the range whose correction is in the segment `fragment`; it may be empty;
-    - `is_fixed`: whether the job fixes its plan, so that no result may depend on the clock;
-    - `is_joint`: whether the shared model is equal at all owners, also in its buffers.
+    - `corrected`: the range whose correction is in the segment `fragment`; it may be empty.
     """
 
     first_step: int
@@ -26,8 +24,6 @@ class Leg:
     weights: tuple[int, int]
     buffers: tuple[int, int]
     corrected: tuple[int, int]
-    is_fixed: bool
-    is_joint: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,6 +63,10 @@ class Turn:
     norm: float = 0.0
     corrected: bool = False
     leg: Leg | None = None
+
+    @property
+    def has_plan(self) -> bool:
+        return self.span > 0 and not self.seconds
 
     @property
     def last_round(self) -> int:

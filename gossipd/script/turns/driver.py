@@ -18,9 +18,10 @@ from __future__ import annotations
 
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import asdict
-from typing import Protocol, assert_never
+from typing import assert_never
 
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.hooks.private_steps import PrivateTraining
@@ -48,7 +49,9 @@ from gossipd.script.transport.requests import (
     read_request,
 )
 from gossipd.script.turns.handover import Handover
+from gossipd.script.turns.held_model import HeldModel
 from gossipd.script.turns.local_steps import LocalSteps
+from gossipd.script.turns.position import Position, ScriptPeer
 from gossipd.script.turns.turn_state import (
     Apply,
     Do,
@@ -63,19 +66,6 @@ from gossipd.script.turns.turn_state import (
 
 # The minimum time between two polls for messages. Each costs several microseconds.
 POLL_S = 0.001
-
-
-class ScriptPeer(Protocol):
-    """The attributes of `gossipd.Peer` that `Turns` sets from the learner's messages."""
-
-    finished: bool
-    reason: str
-    round: int
-    rounds: int
-    round_s: float  # the duration of a round; 0 if rounds have a fixed number of steps
-    steps: int  # the length of the whole run
-    part: int  # which of the `parts` of a shared data set this peer trains on
-    parts: int
 
 
 class Turns:
@@ -103,25 +93,20 @@ class Turns:
         self._peer: ScriptPeer = weakref.proxy(peer)  # which owns this object
         self._connection = connection
         self._handover = handover
-        self._evaluations = evaluations
         self._candidates = candidates
         self._ranks = ranks
         self._privately = privately  # None without differential privacy
         self._end_warnings = end_warnings
         self._on_left = on_left
-        # Whether a plan makes the current turn differ from a plain round: it is longer, an overlap
-        # follows it, or it begins with the steps of the previous overlap.
-        self._is_planned_turn = False
-        # These four decide `is_joint`. The script has the joint model if the last model that it
-        # loaded from shared memory was joint, and its weights have not changed since then.
-        self._is_shared_joint = False
-        self._is_streamed = False  # true if it has loaded only fragments of that model
-        self._shows_shared_model = False  # true while an evaluation hides the overlap's steps
-        self._dropped_steps = 0  # this turn's steps that were lost when the model was replaced
-        self._loaded_models = 0  # how often it has got a whole model
-        self._may_borrow_model = False  # whether the script can be told of a loan in this call
+        self.held = HeldModel(
+            connection,
+            self.local,
+            handover=handover,
+            evaluations=evaluations,
+            candidates=candidates,
+        )
+        self._position = Position(self._peer, self.steps)
         self._is_ending = False  # true once the script has said that it trains no further
-        self._last_steps_done = 0  # the highest value of `steps_done` so far
         self._polled_at = time.monotonic()
 
     # What the script does.
@@ -140,16 +125,11 @@ class Turns:
         self.local.forget_steps()
         self._handle(Script.ATTACHED)
         self._wait_for_learner()
-        self._handover.writes.resume()
 
-    def after_step(self, *, tells_of_changes: bool = False) -> None:
-        """Answer the learner, and offer the weights at the end of a turn. `tells_of_changes` is
-        true if the script learns from this call whether it has got the joint model."""
-        self._may_borrow_model = tells_of_changes
+    def after_step(self) -> None:
+        """Answer the learner, and offer the weights at the end of a turn."""
         self._is_ending = False
-        self._handover.writes.pause()
         self.local.after_step()
-        self._end_loan_after_step()
         if self._state.must_wait(self.steps.taken):
             self._wait_for_learner()
         else:
@@ -161,14 +141,15 @@ class Turns:
         if is_done and self._handover.guard.is_waiting:  # it needs further steps to decide
             self.steps.is_extended = True
         elif is_done:
-            self._offer()
+            # No later turn could bring layers that were unfrozen in the last one.
+            if self._later_rounds or not self._is_attached or not self._add_unfrozen_layers():
+                self._offer()
             # If the extension has borrowed all steps of the next turn, that turn is done at once.
             # So is a leg without steps.
             while (self.steps.borrowed or self._state.is_leg) and self.has_done_turn():
                 self._offer()
-        self._update_peer_round()
+        self._position.update_round(self._state)
         self._handle(Script.STEPPED)
-        self._handover.writes.resume()
 
     def end_turn(self, samples: int) -> None:
         """Offer a turn that was trained in one call on `samples` records, and wait for the next."""
@@ -192,14 +173,11 @@ class Turns:
         """
         if not self._is_attached:
             return False
-        self._may_borrow_model = False
         self._is_ending = True
-        self._end_loan_after_step()
-        self._handover.loans.drop()  # a script that ends on the joint model keeps it
         # The steps of an overlap belong to the next turn, so the script waits for that turn to
         # offer them. A script of several processes drops them instead if it exits. The next turn
         # would load the mixed model by a collective operation, and some processes may be gone.
-        is_overlapping = self._is_planned_turn and self._state.phase is Phase.EXCHANGING
+        is_overlapping = self._position.is_planned_turn and self._state.phase is Phase.EXCHANGING
         skips_last_turn = leaves and is_overlapping and self._ranks.count > 1
         if not skips_last_turn and not self._wait_for_turn():
             return False
@@ -224,18 +202,22 @@ class Turns:
 
     # What the script asks.
 
-    @property
-    def weights_version(self) -> tuple[int, int]:
-        """Changes whenever the network or the guard changes the script's weights."""
-        return self._loaded_models, self._handover.guard.changes
-
-    @property
-    def is_joint(self) -> bool:
-        """Whether the script's weights are a joint model."""
-        has_own_steps = self.steps.taken > self._dropped_steps or self._is_streamed
-        has_loaded_model = self._shows_shared_model or not has_own_steps
-        # The comparison waits for the device, so it comes last.
-        return self._is_shared_joint and has_loaded_model and self._handover.loaded.matches()
+    @contextmanager
+    def showing_shared_model(self) -> Iterator[None]:
+        """The learner may change that model until it sends its next request, so wait for that."""
+        if self.held.is_shown:
+            yield
+            return
+        while self._state.phase is Phase.EXCHANGING and self._state.held is None:
+            self._receive(wait=True)
+            self._wait_for_learner()
+        if not self._is_attached:
+            yield
+            return
+        if (message := self._state.held) is not None and message.model is not None:
+            self.held.is_shared_joint = message.model.is_joint
+        with self.local.times.paused(), self.held.showing_shared(self._attachment):
+            yield
 
     def has_done_turn(self) -> bool:
         """Check whether the script is in a turn, and has taken all its steps. Without a learner
@@ -257,40 +239,14 @@ class Turns:
 
     @property
     def steps_done(self) -> int:
-        """The number of steps of the whole training so far. It never decreases, so that schedules
-        do not go back if a round is repeated.
-        """
-        if self._peer.finished:
-            return self._last_steps_done
-        will_attach = self._connection.attach is not None
-        has_had_turn = self._state.round > 0
-        if not will_attach and not has_had_turn:  # the script trains alone
-            return self.steps.taken
-        self._last_steps_done = min(self._peer.steps, max(self._last_steps_done, self._position))
-        return self._last_steps_done
-
-    @property
-    def _position(self) -> int:
-        """The run's steps so far, computed from the rounds. Unlike `steps_done`, it can go back."""
-        state = self._state
-        is_turn_open = state.rounds_done < state.round  # the turn has not been offered yet
-        # With rounds by the clock, peers take different numbers of steps in a turn. To keep their
-        # schedules equal, all stay at the middle of the turn until it is over.
-        if self.steps.is_by_clock and is_turn_open:
-            in_turn = (self.steps.per_turn - 1) // 2
-        else:
-            in_turn = self.steps.position_in_turn()
-        return state.rounds_done * self.steps.per_round + in_turn
+        return self._position.steps_done(
+            self._state, will_attach=self._connection.attach is not None
+        )
 
     @property
     def _later_rounds(self) -> int:
         """The number of rounds after the current turn."""
         return self._peer.rounds - self._state.round
-
-    def _update_peer_round(self) -> None:
-        """Within a turn of several rounds, set `peer.round` to the round of the next step."""
-        if self._is_planned_turn and self._state.phase in (Phase.TRAINING, Phase.EXCHANGING):
-            self._peer.round = min(self._peer.rounds, self._position // self.steps.per_round + 1)
 
     def warn_if_run_is_shorter(self, wanted_steps: int) -> None:
         """Warn at the beginning if the job ends before the script's `wanted_steps`."""
@@ -314,8 +270,7 @@ class Turns:
         if self._privately is not None:
             self._privately.check()  # raises Refused if a tensor has changed without noise
         has_unsent = self._has_unsent_change(ends=ends)
-        self._is_shared_joint = False
-        self._dropped_steps = 0
+        self.held.on_offer()
         has_steps = False
         if self._is_attached:
             done = self.local.end_turn(self._attachment, ends=ends, has_unsent=has_unsent)
@@ -331,15 +286,9 @@ class Turns:
         if ends and self._ranks.count > 1:
             return False  # `LocalSteps.conclude` says why
         if not self._state.is_leg:
-            return self._is_streamed
+            return self.held.has_unsent_legs
         # A fragment that is only the loaded model would look as if the script held it still.
-        return ends or not self._dropped_steps or self.steps.taken > self._dropped_steps
-
-    def _end_loan_after_step(self) -> None:
-        if self._handover.loans.is_open and self.steps.taken:
-            with self.local.times.paused():
-                self._handover.end_loan()
-            self._is_streamed = True
+        return ends or not self.held.is_just_replaced
 
     def _wait_for_turn(self) -> bool:
         """Take no step until the script has a turn. Returns False if none comes."""
@@ -392,7 +341,7 @@ class Turns:
         self._state, effects = handle(self._state, event, self.steps.taken)
         # A message's model is loaded by the effects below, unless the machine has held it back.
         if isinstance(event, Received) and event.model and self._state.held is None:
-            self._is_shared_joint = event.model.is_joint
+            self.held.is_shared_joint = event.model.is_joint
         for effect in effects:
             self._perform(effect)
 
@@ -407,25 +356,14 @@ class Turns:
             case Proceed():
                 self._handover.mistakes.forget_mixing()
                 self._connection.send("loaded")
-            case Apply(changed, is_streamed=True) if changed is not None:
-                self._is_streamed = True
-                if not self._is_ending:  # it may have loaded its best weights, which must stay
-                    self._handover.apply_fragments(changed)
-            case Apply(changed, keeps_steps):
-                self._is_streamed = False
-                # A script that streams is told only of the joint model.
-                if self._is_shared_joint or not effect.is_streamed:
-                    self._loaded_models += 1
-                if changed is None:  # the whole model is replaced
-                    self.local.forget_model()
-                    self._dropped_steps = self.steps.taken
-                self._handover.apply(self._attachment, changed, keeps_steps=keeps_steps)
+            case Apply():
+                self.held.apply(self._attachment, effect, is_ending=self._is_ending)
             case Undo():
                 self._handover.undo()
                 self._connection.send("undone")
             case Evaluate(candidate):
                 began = time.monotonic()
-                answer = self._evaluate_candidate(candidate) if candidate else self._evaluate()
+                answer = self._evaluate(candidate)
                 self._connection.send("figures", **answer, seconds=time.monotonic() - began)
             case Keep(key, kept):
                 self._candidates.keep(key, kept)
@@ -447,7 +385,7 @@ class Turns:
                 self._add_unfrozen_layers()
             case Do.DISCONNECT:
                 if self._state.phase is Phase.DETACHED:  # the script may train on by itself
-                    self._is_shared_joint = False
+                    self.held.is_shared_joint = False
                 self._connection.drop()
                 self.local.drop_turn()
             case Do.ATTACH:
@@ -467,13 +405,7 @@ class Turns:
         has_gradient = handover.snapshot(
             self._attachment, self.steps.per_turn, downloads, ends=ends
         )
-        self._is_streamed = self._state.is_leg
-        # The learner changes the joint model again once it has the fragment, so lend that now.
-        if self._is_loan_due():
-            handover.lend_joint_model(self._attachment)
-            self._is_shared_joint = True
-            self._is_streamed = False
-            self._loaded_models += 1
+        self.held.has_unsent_legs = self._state.is_leg
         waits = self._state.phase is Phase.OFFERING
         steps_on = self._state.phase is Phase.EXCHANGING and self._state.overlap > 0
         # Several processes have to tell each other that they are done, which only this thread may.
@@ -485,58 +417,21 @@ class Turns:
             handover.finish_snapshot(downloads)
             self._connection.send("written", gradient=has_gradient, waits=waits)
 
-    def _is_loan_due(self) -> bool:
-        """After a turn's first leg, the joint model is that of the last completed round. A loan
-        needs an overlap, so that the script gets control back before anything else happens."""
-        leg = self._handover.leg
-        if leg is None or leg.first_step or not leg.is_joint:
-            return False
-        if not (self._state.overlap and self._may_borrow_model):
-            return False
-        return leg.is_fixed or self._handover.loans.is_affordable()
-
-    def _evaluate(self) -> Message:
-        """Evaluate the mixed model of the round, which is the model that an export would have.
-        Steps that the script has taken during the overlap are left out.
-        """
-        is_overlapping = self._state.phase is Phase.EXCHANGING and self.steps.taken
-        if not (is_overlapping or self._is_streamed):
-            return self._score()
-        segments = self._attachment.segments
-        return self._evaluate_vector(segments.model if segments else None)
-
-    def _evaluate_candidate(self, key: str) -> Message:
-        with self._candidates.showing_personal(key):
-            return self._evaluate_vector(self._connection.take_vector())
-
-    def _evaluate_vector(self, vector: memoryview | None) -> Message:
-        with self._handover.showing(self._attachment, vector):
-            self._shows_shared_model = True
-            try:
-                return self._score()
-            finally:
-                self._shows_shared_model = False
-
-    def _score(self) -> Message:
-        return self._handover.score(self._evaluations.answer_together)
+    def _evaluate(self, candidate: str) -> Message:
+        if candidate:
+            return self.held.evaluate_candidate(self._attachment, candidate)
+        is_overlapping = self._state.phase is Phase.EXCHANGING and self.steps.taken > 0
+        return self.held.evaluate(self._attachment, is_overlapping=is_overlapping)
 
     def _begin_turn(self, turn: Turn) -> None:
         """Leaves the job and raises Refused if the script is private and the job is not."""
-        self._peer.round = turn.round
-        self._peer.rounds = turn.rounds
-        self._peer.round_s = turn.seconds
-        self._peer.steps = turn.rounds * turn.steps
-        # Without a plan, the learner sends a span of 0. `turn.delay` is the overlap's steps.
-        has_plan = turn.span > 0 and not turn.seconds
-        self._is_planned_turn = has_plan and (
-            turn.span > 1 or turn.delay > 0 or self.steps.taken > 0 or turn.leg is not None
-        )
+        self._position.begin_turn(turn)
         is_last_turn = turn.last_round == turn.rounds
         if is_last_turn and turn.rounds > 1 and not (turn.leg and turn.leg.first_step):
-            steps_left = turn.total_steps - (self.steps.taken if has_plan else 0)
+            steps_left = turn.total_steps - (self.steps.taken if turn.has_plan else 0)
             self._end_warnings.on_last_round(steps=steps_left, seconds=turn.seconds)
         self.local.begin_turn(self._attachment, turn)
-        self._update_peer_round()
+        self._position.update_round(self._state)
         if self._privately is not None:
             # A private script takes no step before the daemon has counted it.
             self._handle(Script.WAITS)
@@ -548,26 +443,29 @@ class Turns:
 
     def _finish(self, reason: str) -> None:
         # A script that gets the final model without a turn has no step left to take.
-        has_ended_earlier = self._state.round == 0 and self._is_shared_joint
-        self._last_steps_done = self._peer.steps if has_ended_earlier else self.steps_done
-        self._peer.finished = True
-        self._peer.reason = reason
+        has_ended_earlier = self._state.round == 0 and self.held.is_shared_joint
+        steps_done = self._peer.steps if has_ended_earlier else self.steps_done
+        self._position.finish(reason, steps_done=steps_done)
         say(f"finished: {reason}")
 
-    def _add_unfrozen_layers(self) -> None:
-        """After an exchange: if the script trains more layers by now, attach again with them."""
+    def _add_unfrozen_layers(self) -> bool:
+        """If the script trains more layers by now, attach again with them, and return True."""
         if not self._handover.has_grown():
-            return
+            return False
         say(
             f"layers were unfrozen: all that is trained takes part from round {self._peer.round} on"
         )
-        # Attaching begins the turn anew. With a plan, the script has taken some of the turn's steps
-        # during the overlap. Count them as borrowed, or they would be taken twice.
-        overlap_steps = self.steps.position_in_turn() if self._is_planned_turn else 0
+        # Attaching begins the turn anew, from the script's weights. Count the steps that it has
+        # taken in this turn as borrowed, or they would be taken twice. With secure aggregation, the
+        # weights lose these steps.
+        is_turn_done = self.has_done_turn() and not self._attachment.welcome.has_secure_aggregation
+        has_steps = self._position.is_planned_turn or is_turn_done
+        steps = self.steps.position_in_turn() if has_steps else 0
         self._handle(Script.GREW)  # disconnects and attaches again, with a longer shared vector
         if self._is_attached:
-            self.steps.borrowed = overlap_steps
-            self._update_peer_round()
+            self.steps.borrowed = steps
+            self._position.update_round(self._state)
+        return True
 
     def _attach_again(self) -> None:
         """Try to attach. If no daemon answers, train alone until the next attempt."""

@@ -14,7 +14,7 @@ All processes call these methods. Those without the segments pass None in their 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -25,13 +25,13 @@ from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.model.buckets import Downloads
 from gossipd.script.model.fingerprint import Fingerprint
 from gossipd.script.model.pieces import Range
-from gossipd.script.model.script_writes import ScriptWrites
 from gossipd.script.model.tensors import Ranges, Tensors, Weights, dimension
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.model.unshared import UnsharedWatcher
 from gossipd.script.optimization.slow_weights import (
     find_copies,
     hiding_copies,
+    keeping_modes,
     make_equal,
     moving_along,
 )
@@ -41,7 +41,6 @@ from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.fragments import Fragments
 from gossipd.script.transport.requests import Leg, Turn
 from gossipd.script.turns.joint_model import ScoreCheck, fingerprint_of
-from gossipd.script.turns.loan import Loans
 from gossipd.script.turns.mistakes import Mistakes
 
 if TYPE_CHECKING:
@@ -76,12 +75,9 @@ class Handover:
         # Whether any turn has had an overlap. Until then, the segment `sent` takes no memory.
         self._has_overlap = False
         self.leg: Leg | None = None  # of the last turn, if that is streamed
-        self.loans = Loans(ranks)
-        self.writes = ScriptWrites()
         self._fragments: Fragments | None = None  # of the attachment, if it can stream
         self._judges_fragment = False  # false if the guard has to look at all weights
         self._arrived: list[Range] = []  # the weights that were overwritten since the last turn
-        self._guard_changes_at_leaving = 0  # `guard.changes` when the last fragment left
         self.loaded = Fingerprint()
         """The trained weights as gossipd has last loaded them."""
         self.reload_final: Callable[[], None] | None = None
@@ -104,7 +100,7 @@ class Handover:
         self._has_overlap = False
         self.leg = None
         if isinstance(self._weights, Tensors):
-            self._fragments = Fragments(self._weights, attachment, self._ranks, self.writes)
+            self._fragments = Fragments(self._weights, attachment, self._ranks, self._optimizers)
         if attachment.welcome.has_guard:
             self._recovery.on_attached(attachment)
         if attachment.welcome.has_secure_aggregation:
@@ -121,7 +117,6 @@ class Handover:
     def begin_turn(self, attachment: Attachment, turn: Turn) -> None:
         """Prepare for what the turn will hand over."""
         self.leg = turn.leg
-        self.writes.follow(() if turn.leg is None else self._trained.exchanged_parameters())
         self.judge_whole_model()
         if turn.leg is None and turn.delay:
             self._expect_overlap(attachment)
@@ -150,7 +145,18 @@ class Handover:
     def after_optimizers(self) -> None:
         """Note that the optimizers have stepped, so that further writes are the script's own."""
         self._finish_correction()
-        self.writes.resume()
+        if self._fragments is not None:
+            self._fragments.writes.after_wrappers()
+
+    def on_guard_change(self) -> None:
+        """Note that the guard has replaced the weights, and so the script's writes too."""
+        if self._fragments is not None:
+            self._fragments.writes.forget()
+
+    def forget_flight(self) -> None:
+        """Expect no result of a fragment."""
+        if self._fragments is not None:
+            self._fragments.forget_flight()
 
     def after_step(self) -> None:
         self._finish_correction()
@@ -180,6 +186,11 @@ class Handover:
     def has_new_layers(self) -> bool:
         """Check whether `has_grown` would be true, and change nothing."""
         return self._trained.has_new_layers()
+
+    @property
+    def needs_whole_turn(self) -> bool:
+        """Whether the next turn must not be streamed."""
+        return self.has_new_layers() or not (self._fragments is None or self._fragments.may_stream)
 
     def has_grown(self) -> bool:
         """Check whether the script has unfrozen further layers. If so, they are exchanged from now
@@ -218,7 +229,6 @@ class Handover:
         fragments = self._streamed
         buffers = attachment.welcome.exchanges_buffers
         fragments.write(self.leg, downloads, ends=ends, buffers=buffers)
-        self._guard_changes_at_leaving = self.guard.changes
         if correction is None:
             return False
         assert isinstance(correction, GradientCorrection)
@@ -246,6 +256,7 @@ class Handover:
             self._unshared_watcher.after_turn()
 
     def _write_whole(self, attachment: Attachment, steps: int) -> None:
+        self.forget_flight()
         segments = attachment.segments
         buffers = attachment.welcome.exchanges_buffers
         model = segments.model if segments else None
@@ -318,7 +329,7 @@ class Handover:
         buffers = attachment.welcome.exchanges_buffers
         mixed = segments.model if segments is not None else None
         sent = self._sent(attachment)
-        self.loans.drop()
+        self.forget_flight()
         self._arrived = [(0, dimension(self._weights.parameters))]
         # Some optimizers keep their own copies of the weights, such as Lookahead's slow weights.
         # These move by as much as the weights. If the whole model is replaced, they become equal.
@@ -333,27 +344,13 @@ class Handover:
             sent[:] = mixed  # later changes are relative to this model
         self.loaded = self._fingerprint()
 
-    def apply_fragments(self, changed: Ranges) -> None:
-        """Overwrite these ranges of the script's weights by the joint model's."""
-        # Weights that the guard has restored would look like an edit.
-        keeps_edits = self.guard.changes == self._guard_changes_at_leaving
+    def apply_fragments(self, changed: Ranges) -> bool:
+        """Overwrite these ranges of the script's weights by the joint model's. Returns whether they
+        have the last fragment, with which a turn's exchange ends."""
         with self.mistakes.mixing(), moving_along(self._optimizers):
-            self._arrived += self._streamed.load(changed, keeps_edits=keeps_edits)
-
-    def lend_joint_model(self, attachment: Attachment) -> None:
-        """Load the joint model until `end_loan` (`gossipd.script.turns.loan`)."""
-        assert isinstance(self._weights, Tensors)
-        joint = attachment.segments.model if attachment.segments else None
-        buffers = attachment.welcome.exchanges_buffers
-        with moving_along(self._optimizers):
-            self.loans.lend(self._weights, joint, attachment.scratch, buffers=buffers)
-        self.mistakes.forget_mixing()
-        self.loaded = self._fingerprint()
-
-    def end_loan(self) -> None:
-        """Give the script its unsent change back."""
-        with moving_along(self._optimizers):
-            self.loans.add_back()
+            arrived = self._streamed.load(changed)
+        self._arrived += arrived
+        return any(stop == dimension(self._weights.parameters) for _, stop in arrived)
 
     def _fingerprint(self) -> Fingerprint:
         return fingerprint_of(self._trained, self._all_optimizers)
@@ -367,19 +364,28 @@ class Handover:
         """Load another model for this block, and restore the script's weights afterwards."""
         buffers = attachment.welcome.exchanges_buffers
         own = None if vector is None else attachment.scratch.allocate(vector.nbytes)
-        self._weights.write(own, buffers=buffers)
-        self._weights.replace(vector, buffers=buffers)
         loaded = self.loaded
-        self.loaded = self._fingerprint()
-        try:
-            yield
-        finally:
-            self._weights.replace(own, buffers=buffers)
-            self.loaded = loaded
+        with nullcontext() if self._fragments is None else self._fragments.writes.ignoring():
+            self._weights.write(own, buffers=buffers)
+            self._weights.replace(vector, buffers=buffers)
+            self.loaded = self._fingerprint()
+            try:
+                yield
+            finally:
+                self._weights.replace(own, buffers=buffers)
+                self.loaded = loaded
+
+    def hiding_copies(self) -> AbstractContextManager[None]:
+        """Return a context in which the optimizers' modes leave the weights as they are."""
+        return hiding_copies(self._all_optimizers)
+
+    def keeping_modes(self) -> AbstractContextManager[None]:
+        """Return a context after which the optimizers' modes fit the weights again."""
+        return keeping_modes(self._all_optimizers, self._fingerprint())
 
     def score(self, evaluate: Callable[[], Message]) -> Message:
         """Return the answer of `evaluate`, with scores only if they are of the current weights."""
-        with hiding_copies(self._all_optimizers):
+        with self.hiding_copies():
             return self._score_check.checked(evaluate, self._fingerprint())
 
     def finish(self, attachment: Attachment | None) -> None:
@@ -394,6 +400,7 @@ class Handover:
 
     def leave(self) -> None:
         """Print the last warnings, because the script's steps no longer reach the network."""
+        self.forget_flight()
         unshared = self._unshared_watcher
         self._unshared_watcher = None
         if unshared is not None:

@@ -13,8 +13,8 @@ leaves a `Fingerprint`, which is compared wherever the joint model is claimed:
 from __future__ import annotations
 
 import atexit
-import contextlib
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
 from gossipd.script.hooks.compiler import watching_classes
@@ -58,13 +58,14 @@ class ScoreCheck:
     def __init__(self, trained: TrainedModel) -> None:
         self._trained = trained
         self._has_warned = False
+        self._calls_model = True  # false once an evaluation has called none of the models
 
     def checked(self, evaluate: Callable[[], Message], expected: Fingerprint) -> Message:
         """Return the answer of `evaluate`, or one without scores if they are of other weights.
 
         A model passes if one of its calls begins with the `expected` weights. Later ones may not:
-        a call may itself change weights, as that of an embedding with `max_norm` does. Without a
-        call, the weights are compared afterwards.
+        a call may itself change weights, as that of an embedding with `max_norm` does. An
+        evaluation without a call must have these weights wherever it uses them, and at its end.
         """
         models = self._trained.modules
         expected.follow_layers(models, accepted=self._trained.exchanged())
@@ -76,9 +77,19 @@ class ScoreCheck:
             if module in models and not has_passed.get(id(module)):
                 has_passed[id(module)] = expected.matches()
 
-        with watching_classes(models, on_call):
+        uses: list[bool] = []  # whether each checked use of a weight had the expected ones
+        watching: AbstractContextManager[None] = nullcontext()
+        if not self._calls_model:
+            from gossipd.script.hooks.weight_uses import watching_uses
+
+            weights = self._trained.exchanged_parameters()
+            watching = watching_uses(weights, lambda: uses.append(expected.matches()))
+        with watching_classes(models, on_call), watching:
             answer = evaluate()
-        has_own_weights = all(has_passed.values()) if has_passed else expected.matches()
+        has_own_weights = all(has_passed.values() or [*uses, expected.matches()])
+        if has_own_weights and self._calls_model and self._trained.exchanged() and not has_passed:
+            self._calls_model = False
+            return self.checked(evaluate, expected)
         if not has_own_weights:
             return self._withhold(SWAPS)
         if _calls_only_copy(list(called.values()), models):
@@ -150,6 +161,6 @@ def check_at_exit(final: FinalModel | None) -> None:
 @atexit.register
 def warn_if_changed() -> None:
     """Tell the owner if the script no longer has the final model."""
-    with contextlib.suppress(RuntimeError):  # a GPU that has failed cannot be read
+    with suppress(RuntimeError):  # a GPU that has failed cannot be read
         if not _checked_at_exit.matches():
             say(CHANGED_AFTER_END)

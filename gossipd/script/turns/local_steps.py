@@ -79,6 +79,7 @@ class LocalSteps:
         # If the guard has overwritten the weights, that change must not be scaled like a step. So
         # restart the scaler from the current weights, with the same factor.
         if guard.changes != changes_before:
+            self._handover.on_guard_change()
             factor = self._step_scaler.end_turn()
             self._step_scaler.begin_turn(factor)
         # If all steps so far were discarded, their losses must not count in the turn's mean.
@@ -112,7 +113,7 @@ class LocalSteps:
         done = {
             "steps": steps,
             "writes": has_weights,
-            "grows": self._handover.has_new_layers(),
+            "grows": self._handover.needs_whole_turn,
             "loss": loss if steps else None,
             "steps_s": steps_s,
             "step_s": step_s,
@@ -161,5 +162,6 @@ class LocalSteps:
         self.steps.forget_borrowed()
         self._steps_at_last_loss = 0
         self._handover.end_correction()
+        self._handover.forget_flight()
         self._rate_scaler.end_turn()
         self._step_scaler.end_turn()

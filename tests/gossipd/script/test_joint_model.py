@@ -109,6 +109,71 @@ def test_an_optimizers_other_sequence_is_neither_scored_nor_saved(
     assert "WARNING" not in capsys.readouterr().err
 
 
+class Handwritten(torch.optim.Optimizer):
+    """A schedule-free optimizer with names of its own, which moves the weights in two writes."""
+
+    def __init__(self, model, key):
+        super().__init__(model.parameters(), {})
+        self.weight = model.weight
+        self.sequences = self.state[self.weight] if key else {}
+        self.key = key
+        self.mode = "steps"
+
+    def step(self):
+        assert self.mode == "steps"
+        self.sequences[self.key] = self.weight.detach() - 3
+        self.weight.data -= 1
+
+    def eval(self):
+        self.weight.data.div_(0.5).sub_(self.sequences[self.key])
+        self.mode = "scores"
+
+    def train(self):
+        if self.mode == "scores":
+            self.weight.data.add_(self.sequences[self.key]).mul_(0.5)
+        self.mode = "steps"
+
+
+@pytest.mark.parametrize("trains_again", [True, False])
+@pytest.mark.parametrize("key", ["z", None], ids=["in its state", "elsewhere"])
+@pytest.mark.parametrize(
+    "output",
+    [
+        lambda model, x: model(x),
+        lambda model, x: model.forward(x),
+        lambda model, x: x @ model.weight.T,
+    ],
+    ids=["call", "forward", "function"],
+)
+def test_a_score_is_of_the_joint_model_or_is_withheld(
+    learner, training, capsys, output, key, trains_again
+):
+    model = new_model()
+    optimizer = Handwritten(model, key)
+
+    def evaluate():
+        optimizer.eval()
+        loss = output(model, torch.ones(1, WIDTH)).item()
+        if trains_again:
+            optimizer.train()
+        return {"loss": loss}
+
+    def train():
+        peer = gossipd.attach(model, optimizer, evaluate=evaluate)
+        loop(peer, model, optimizer, after=optimizer.train)
+
+    script = training(train)
+    learner.configure(rounds=2)
+    _, first = learner.round(1, torch.zeros(WIDTH))
+    loss = learner.ask(Evaluate())[0].test_loss
+    done, second = learner.round(2, torch.zeros(WIDTH))
+    learner.finish()
+    script.ended()
+    assert loss == (first.sum().item() / 2 if key else None)
+    assert ("WARNING" in capsys.readouterr().err) == (loss is None)
+    assert second.equal(first / 2 - done.steps)  # the evaluation has not changed the training
+
+
 def test_a_copy_under_an_unknown_key_ends_as_the_joint_model(learner, training):
     model = new_model()
     optimizer = TwoSequences(model, "shadow")
