@@ -116,40 +116,9 @@ class SpansRounds(Protocol):
         Raises LearnerFailed, LearnerDied."""
 
 
-class Exchange:
-    """Sends and receives the models in all rounds of one run. The defaults suit gossip without a
-    plan."""
-
-    # Whether neighbours are in the same round. If so, a peer that falls behind catches up.
-    lockstep: ClassVar[bool]
-    # Whether all members have the same model after each round, and no other model ever leaves a
-    # peer. A peer that was away then takes the model of one neighbour and never keeps its own, and
-    # the run needs no merge.
-    is_all_or_nothing: ClassVar[bool] = False
-    # The kinds of message that this exchange sends. `daemon.job.state.gate` allows only these, and
-    # those that every job may send.
-    allowed_messages: ClassVar[AllowedMessages]
-    epoch = 0  # a digest of the participating peers, set by `before_training`
-
-    @abstractmethod
-    def __init__(self, setup: Setup) -> None: ...
-
-    @property
-    @abstractmethod
-    def lead(self) -> int:
-        """How many rounds a neighbour may be ahead before this peer counts as left behind."""
-
-    @property
-    def turn(self) -> Turn:
-        """The current turn, which `before_training` has chosen."""
-        return UNPLANNED
-
-    @property
-    def warning(self) -> Message:
-        """Names the members that keep disturbing the plan."""
-        return NO_MESSAGE
-
-    # For an exchange that keeps one joint model, and brings peers to it by itself.
+class History:
+    """What a round asks of the sliced exchange, which keeps one joint model, and brings peers to it
+    by itself. The answers here are those of a peer without a history."""
 
     @property
     def joint_partners(self) -> tuple[str, ...]:
@@ -176,7 +145,7 @@ class Exchange:
         """Whether a history's joint model will replace any other model of this peer."""
         return False
 
-    # For an exchange that streams (`learner.job.streaming`).
+    # Streaming (`learner.job.streaming`).
 
     @property
     def leg(self) -> Leg | None:
@@ -194,7 +163,42 @@ class Exchange:
         return False
 
     async def before_leg(self, number: int) -> None:
-        """Like `before_training`, for such a leg."""
+        """Like `Exchange.before_training`, for such a leg."""
+
+
+class Exchange:
+    """Sends and receives the models in all rounds of one run. The defaults suit gossip without a
+    plan."""
+
+    # Whether neighbours are in the same round. If so, a peer that falls behind catches up.
+    lockstep: ClassVar[bool]
+    # Whether all members have the same model after each round, and no other model ever leaves a
+    # peer. A peer that was away then takes the model of one neighbour and never keeps its own, and
+    # the run needs no merge.
+    is_all_or_nothing: ClassVar[bool] = False
+    # The kinds of message that this exchange sends. `daemon.job.state.gate` allows only these, and
+    # those that every job may send.
+    allowed_messages: ClassVar[AllowedMessages]
+    epoch = 0  # a digest of the participating peers, set by `before_training`
+    history = History()
+
+    @abstractmethod
+    def __init__(self, setup: Setup) -> None: ...
+
+    @property
+    @abstractmethod
+    def lead(self) -> int:
+        """How many rounds a neighbour may be ahead before this peer counts as left behind."""
+
+    @property
+    def turn(self) -> Turn:
+        """The current turn, which `before_training` has chosen."""
+        return UNPLANNED
+
+    @property
+    def warning(self) -> Message:
+        """Names the members that keep disturbing the plan."""
+        return NO_MESSAGE
 
     # Whose model this peer has to take.
 
@@ -233,6 +237,10 @@ class Exchange:
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
         round."""
+
+    def on_steps_begin(self) -> None:
+        """Called right before the learner gets the command for the steps. So a task that starts
+        here reaches the learner in a break of these steps."""
 
     async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
         """Return the message to send, from the learner's reply to the turn."""

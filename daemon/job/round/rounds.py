@@ -116,9 +116,9 @@ class Rounds:
         exchange = self._exchange
         have_peers_changed = await exchange.before_training(number)
         legs = [await self._train_and_mix(number, is_run_over, restart=have_peers_changed)]
-        while exchange.is_within_turn:
+        while exchange.history.is_within_turn:
             number = local.progress.position.round + 1  # a download may have changed it
-            await exchange.before_leg(number)
+            await exchange.history.before_leg(number)
             legs.append(await self._train_and_mix(number, is_run_over, restart=False))
         done, averaged = as_one_turn(legs)
         number = averaged.mixed.round  # after a download, that of the other history
@@ -145,13 +145,13 @@ class Rounds:
         exchange = self._exchange
         number += exchange.turn.span - 1  # from here on, the turn's last round
         rests = await self._ledger.rests(number, has_ended=bool(self._work.ended))
-        if exchange.is_replaying:
+        if exchange.history.is_replaying:
             done = LocalDone(number, loss=None, steps=0, seconds=0.0, can_evaluate=False)
             message = None
             rests = True
         else:
             done, message = await self._train(number, rests=rests, restart=restart)
-        if not exchange.ends_turn:
+        if not exchange.history.ends_turn:
             self._evaluator.skip()
         else:
             # A cut-off peer repeats the same round number. Add the repeats, so that evaluations
@@ -160,10 +160,10 @@ class Rounds:
                 number + self._counter.repeats,
                 done,
                 span=exchange.turn.span,
-                has_unmixed_model=exchange.leg is None,
+                has_unmixed_model=exchange.history.leg is None,
             )
 
-        self._partners = exchange.joint_partners or self._counter.partners()
+        self._partners = exchange.history.joint_partners or self._counter.partners()
         trained = Trained(
             round=number,
             message=message,
@@ -172,7 +172,7 @@ class Rounds:
             is_run_over=is_run_over,
             is_idle=not done.has_change,
             damping=done.damping,
-            judged=self._evaluator.whom_to_judge(exchange.joint_partners),
+            judged=self._evaluator.whom_to_judge(exchange.history.joint_partners),
         )
         averaged = await self._average(trained, rests=rests)
         return done, averaged
@@ -197,8 +197,9 @@ class Rounds:
             sites=len(local.sizes.counted),
             effective_steps=self._paces.effective_steps(number),
             turn=turn,
-            leg=self._exchange.leg,
+            leg=self._exchange.history.leg,
         )
+        self._exchange.on_steps_begin()
         done, vectors = await self._work.train(command)
         self._paces.announce(number, done.steps)
         if self._exchange.is_all_or_nothing:

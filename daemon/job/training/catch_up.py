@@ -105,7 +105,7 @@ class CatchUp:
         was_cut_off = self._counter.repeats > 0  # it has repeated its round without partners
         if not (self._exchange.lockstep or was_cut_off):  # `lockstep` is false in async mode
             return ()
-        if trio.current_time() < self._retry_at or self._exchange.catches_up:
+        if trio.current_time() < self._retry_at or self._exchange.history.catches_up:
             return ()
         # A neighbour may be up to `lead` rounds ahead before this peer has to follow it.
         peers = self._bootstrapper.peers_to_follow(

@@ -384,7 +384,7 @@ class Loop:
         if self._needs_group and (wait_reason := self._needs_group.why_wait()):
             return _Wait(wait_reason)
         # With a plan, take a turn for which partners wait, even with too few peers.
-        if ready_count < self._job.peers_needed and not self._exchange.is_turn_begun:
+        if ready_count < self._job.peers_needed and not self._exchange.history.is_turn_begun:
             reason = f"{ready_count} of at least {self._job.peers_needed} peers are here"
             if fetching := local.trainers.fetching():
                 reason += f"; the model is on its way to {local.names_of(fetching)}"

@@ -397,7 +397,7 @@ class Run:
             if progress.state.lacks_model:
                 reason = f"this peer is {progress.state}; import a model once it trains"
                 raise LearnerFailed("job", reason)
-            if self.exchange.follows_history and not progress.state.is_finished:
+            if self.exchange.history.follows_history and not progress.state.is_finished:
                 raise LearnerFailed("job", NO_IMPORT_IN_HISTORY)
             imported, _ = await self._learner.call(Import(str(file)), Imported)
             imported = replace(imported, path=path)

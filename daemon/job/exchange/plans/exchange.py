@@ -49,7 +49,6 @@ from learner.job.group_plan import Decision
 from learner.job.member_state import disbelieved
 from learner.job.planning import MIN_MESSAGE_BYTES, NEGLIGIBLE_S
 from learner.job.plans import Turn, has_joint_model, workload_of
-from learner.job.streaming import Leg
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
     Encode,
@@ -65,8 +64,6 @@ from learner.protocol.slices import FoundHistory, JointStateMoved
 from learner.slices.succession import Terms
 from overlay.transfer.data_link import Blob
 from overlay.wire.messages import Want
-
-TURN_BEGUN_S = 0.1  # by then, the learner has usually got the command for a turn
 
 
 @dataclass(slots=True)
@@ -104,7 +101,7 @@ class PlannedExchange(Exchange):
         self._planner = Planner(local.overlay.my_id, terms, resumed_span=configured.resumed_span)
         self._gossip = RoundExchange(setup, self._planner)
         self._partners = Partners(local, self._planner, self._gossip)
-        self._sliced = SlicedExchange(
+        self.history = self._sliced = SlicedExchange(
             setup,
             terms,
             waits=self._gossip.waits,
@@ -113,6 +110,8 @@ class PlannedExchange(Exchange):
             troubles=self._troubles,
             unlinked=self._partners.unlinked,
             wants_whole=self._wants_whole,
+            can_join=lambda: self._can_join,
+            on_leg=self._on_leg,
         )
         self._conditions = ConditionsExchange(
             setup,
@@ -135,38 +134,6 @@ class PlannedExchange(Exchange):
     @property
     def warning(self) -> Message:
         return self._troubles.warning
-
-    @property
-    def joint_partners(self) -> tuple[str, ...]:
-        return self._sliced.joint_partners
-
-    @property
-    def is_turn_begun(self) -> bool:
-        return self._sliced.is_turn_begun
-
-    @property
-    def is_replaying(self) -> bool:
-        return self._sliced.is_replaying
-
-    @property
-    def catches_up(self) -> bool:
-        return self._sliced.is_in_use or (self._sliced.sees_history and self._can_join)
-
-    @property
-    def follows_history(self) -> bool:
-        return self._sliced.follows_history
-
-    @property
-    def leg(self) -> Leg | None:
-        return self._sliced.leg
-
-    @property
-    def ends_turn(self) -> bool:
-        return self._sliced.ends_turn
-
-    @property
-    def is_within_turn(self) -> bool:
-        return self._sliced.is_within_turn
 
     def doubts(self, peer: str) -> bool:
         return self._planner.doubts(peer)
@@ -249,15 +216,20 @@ class PlannedExchange(Exchange):
         self._measured = _Measured()
         self._times.begin_turn(trio.current_time())
         await self._begin_turn(number)
-        fetches = not self.catches_up  # in a history, no whole message will be mixed
+        fetches = not self._sliced.catches_up  # in a history, no whole message will be mixed
         have_peers_changed = await self._gossip.begin(number, fetches=fetches, on_lost=self.on_lost)
         self.epoch = self._gossip.epoch
         return have_peers_changed
 
-    async def before_leg(self, number: int) -> None:
+    def _on_leg(self, number: int) -> None:
         self._measured = _Measured()
-        await self._sliced.before_leg(number)
         self._planner.follow(number, self._sliced.turn)
+
+    def on_steps_begin(self) -> None:
+        """Load the kernels during the steps, while the learner would only wait for the script."""
+        may_found = self.turn.is_planned and not self._sliced.is_in_use
+        if may_found and self._planner.kernels is Kernels.UNTRIED and self._expects_compression:
+            self._setup.nursery.start_soon(self._load_kernels_during_steps)
 
     async def _begin_turn(self, number: int) -> None:
         planner = self._planner
@@ -278,8 +250,6 @@ class PlannedExchange(Exchange):
             return
         self._sliced.follow(planner.turn)
         await self._measure_lines()
-        if planner.kernels is Kernels.UNTRIED and self._expects_compression:
-            self._setup.nursery.start_soon(self._load_kernels_during_steps)
         if planner.reference is not None:
             self._conditions.publish(planner.reference)
 
@@ -307,7 +277,9 @@ class PlannedExchange(Exchange):
         planner = self._planner
         if not planner.turn.is_planned:
             return message
-        rounds = done.steps / self._job.training.local_steps if self.leg else planner.turn.span
+        rounds = (
+            done.steps / self._job.training.local_steps if self._sliced.leg else planner.turn.span
+        )
         self._times.on_steps(done, rounds)
         way = Slices() if self._sliced.is_in_use else await self._choose_way(done)
         if isinstance(way, Slices):
@@ -444,12 +416,8 @@ class PlannedExchange(Exchange):
         return self._job.trains_script and (is_slow or self._job.plan.bits > 0)
 
     async def _load_kernels_during_steps(self) -> None:
-        """That takes seconds, in which the learner would only wait for the script. It answers in a
-        break of the turn, once it has begun that."""
-        await trio.sleep(TURN_BEGUN_S)
-        if self._planner.kernels is Kernels.UNTRIED:
-            with suppress(LearnerDied):  # the turn reports that
-                await self._load_kernels()
+        with suppress(LearnerDied):  # the turn reports that
+            await self._load_kernels()
 
     async def _load_kernels(self) -> None:
         """If the learner cannot compress, the script and the next conditions say so."""

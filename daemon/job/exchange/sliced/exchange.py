@@ -19,7 +19,7 @@ import trio
 
 from daemon.job.exchange.gossip.gathering import Gathering as GossipGathering
 from daemon.job.exchange.inbox import STREAM, Gathered, GatheredEntry
-from daemon.job.exchange.interface import Averaged, Exchange, Setup, Trained
+from daemon.job.exchange.interface import Averaged, Exchange, History, Setup, Trained
 from daemon.job.exchange.measurements.entry_times import EntryTimes
 from daemon.job.exchange.measurements.line_rates import LineRates
 from daemon.job.exchange.measurements.own_times import OwnTimes
@@ -51,7 +51,7 @@ log = logging.getLogger("gossipd.train")
 NO_MESSAGE = memoryview(bytearray())  # of a turn whose slices have left instead
 
 
-class SlicedExchange(Exchange):
+class SlicedExchange(Exchange, History):
     """The `Exchange` of the turns in a history."""
 
     lockstep = True
@@ -68,9 +68,14 @@ class SlicedExchange(Exchange):
         troubles: Troubles,
         unlinked: Callable[[], list[str]],
         wants_whole: Callable[[], bool],
+        can_join: Callable[[], bool],
+        on_leg: Callable[[int], None],
     ) -> None:
         """`unlinked` lists the members whose links are overdue. `wants_whole` says whether the
-        history has to end, because a member cannot take part."""
+        history has to end, because a member cannot take part, and `can_join` whether this peer can.
+        `on_leg` gets the first round of each further leg's turn."""
+        self._can_join = can_join
+        self._on_leg = on_leg
         self._setup = setup
         self._local = setup.local
         self._waits = waits
@@ -142,6 +147,10 @@ class SlicedExchange(Exchange):
         """Whether a neighbour has a history that is not behind this peer."""
         completed = self._local.progress.position.round
         return bool(self._driver.machine.neighbours.to_join(after_round=completed))
+
+    @property
+    def catches_up(self) -> bool:
+        return self.is_in_use or (self.sees_history and self._can_join())
 
     @property
     def follows_history(self) -> bool:
@@ -218,10 +227,14 @@ class SlicedExchange(Exchange):
         # No announcement tells the neighbours the round of an entry, nor that of the last one.
         if self._driver.machine.head is not None:
             self._local.send_state()
-        await self.before_leg(number)
+        await self._begin()
         return False
 
     async def before_leg(self, number: int) -> None:
+        await self._begin()
+        self._on_leg(number)
+
+    async def _begin(self) -> None:
         driver = self._driver
         self._turn = UNPLANNED
         self._leg = None
