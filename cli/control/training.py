@@ -130,6 +130,7 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
         ("merge", _merge(train)),
         ("model", train["model"]),
         ("first weights", train.get("first_weights") or None),
+        ("BatchNorm", _batch_norm(train)),
         ("preparation", f"version {train['preparation']}" if train["preparation"] else None),
         ("data part", train["part"]),
         ("unused data", _untrained_parts(train)),
@@ -148,6 +149,14 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
         *_time(train.get("time")),
         ("waiting", _waiting(train.get("waiting"))),
     ]
+
+
+def _batch_norm(train: TrainProgress) -> str | None:
+    if not (first := train.get("joint_statistics_from")):
+        return None
+    if train["round"] >= first:
+        return f"trained with the joint statistics since round {first}"
+    return f"trains with the joint statistics from round {first}; until then, scores may be low"
 
 
 def _untrained_parts(train: TrainProgress) -> str | None:

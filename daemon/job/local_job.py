@@ -385,9 +385,12 @@ class LocalJob:
             # trained, unless `run_finder` has told the script to replace that run.
             if script is not None and current and current.run != self.run_finder.replaced_run:
                 if current.job == job:
-                    # Announce the new `Choice`, but keep the run length that was announced before.
-                    length = (self.defaults.current() or choice).length
-                    self.defaults.announce(current, replace(choice, length=length))
+                    # Announce the new `Choice`, but keep what the run has begun with.
+                    last = self.defaults.current() or Choice()
+                    kept = replace(
+                        choice, length=last.length, fixes_statistics=last.fixes_statistics
+                    )
+                    self.defaults.announce(current, kept)
                     return current
                 if self.templates.is_late_fit(job, runs):
                     return current

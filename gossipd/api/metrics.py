@@ -74,6 +74,9 @@ class RoundMetrics(RoundFigures):
     step_factor: NotRequired[
         Annotated[float, "by which `scaffold` has shortened the round's change"]
     ]
+    joint_statistics_from: NotRequired[
+        Annotated[int, "the round from which BatchNorm trains with the joint statistics"]
+    ]
     exchange_round: NotRequired[
         Annotated[
             int, "if this round had no exchange: the later round whose exchange has its steps"

@@ -109,6 +109,9 @@ class OwnProgress(RoundFigures):
     shortfall: Annotated[str, "cause and remedy if it is unclear or behind, or ''"]
     alone_rounds: Annotated[int, "the newest successive rounds without another peer's model"]
     earlier_rounds: Annotated[int, "the rounds in which earlier runs have trained the model"]
+    joint_statistics_from: Annotated[
+        int | None, "the round from which BatchNorm trains with the joint statistics, or null"
+    ]
     first_weights: Annotated[str, "whose weights a training script has started from, or ''"]
     part: Annotated[int | None, "its part of a partitioned data set, from 1"]
     samples: Annotated[int, "how many records it trains on"]

@@ -65,6 +65,8 @@ ALGORITHMS = tuple(TRAITS)
 REVISIONS = dict.fromkeys(ALGORITHMS, 1) | {
     "scaffold": 4,  # each release from 0.5.0 to 0.8.0 has another update
 }
+# Follows the revision of a run whose BatchNorm has trained with the statistics of all peers.
+JOINT_STATISTICS = " with joint BatchNorm"
 UNKNOWN_REVISION = "unknown"  # of the runs that releases before 0.8.0 have stored
 # Traits that an algorithm got after it was released. A user's class may inherit them, although an
 # older job for that class does not state them. `learner.algorithms` accepts that difference.

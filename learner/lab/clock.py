@@ -108,6 +108,11 @@ class Asynchronous:
         return self.present
 
     @property
+    def has_joint_statistics(self) -> bool:
+        """As in `Lockstep`."""
+        return self.peers[0].trainer.has_batch_norm and self.peers[0].trainer.fixed_from > 0
+
+    @property
     def x(self) -> Tensor:
         """All models, float32 [n, d]."""
         return torch.cat([peer.x.cpu() for peer in self.peers])

@@ -179,7 +179,13 @@ class RealExchanges(Lockstep):
         self._sites.tell(peer.algorithm.trainer)
         exchange = peer.member.machine.exchange
         leg = None if exchange is None else commands.leg_of(exchange.head, self._job)
-        command = RunLocal(round, rests=self._job.rests(round), turn=peer.turn, leg=leg)
+        command = RunLocal(
+            round,
+            rests=self._job.rests(round),
+            turn=peer.turn,
+            leg=leg,
+            fixed_from=self._job.training.fixed_from,
+        )
         message = take_steps(command, peer.algorithm, peer.exchange)
         progress = peer.algorithm.take_progress()
         peer.message = peer.exchange.hand_over(message, command, progress.steps)

@@ -143,6 +143,12 @@ class Lockstep:
         return [peer for peer in self.present if peer in honest]
 
     @property
+    def has_joint_statistics(self) -> bool:
+        """Whether the model has BatchNorm layers that train with the statistics of all peers."""
+        trainers = (batch.trainer for batch in self.peer_batches)
+        return any(trainer.has_batch_norm and trainer.fixed_from for trainer in trainers)
+
+    @property
     def x(self) -> Tensor:
         """All models, float32 [n, d] on the CPU."""
         return self._stacked([batch.x.cpu() for batch in self.peer_batches])

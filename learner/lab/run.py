@@ -24,7 +24,7 @@ from learner.data import partition
 from learner.data.dataset import Dataset
 from learner.data.features.setting import Setting
 from learner.errors import LearnerError, explaining_gpu_memory
-from learner.job.algorithms import UNKNOWN_REVISION, Traits, those
+from learner.job.algorithms import JOINT_STATISTICS, UNKNOWN_REVISION, Traits, those
 from learner.job.settings import Job
 from learner.job.wires import chosen, with_wire
 from learner.lab.clock import Asynchronous
@@ -225,6 +225,8 @@ def complete(
     if outcome.kind != "federated":  # its server ignores the job's algorithm
         outcome.revision = revision_of(job.algorithm.name)
     _train(peers, outcome, snapshots, on_round, is_over)
+    if isinstance(peers, Lockstep | Asynchronous) and peers.has_joint_statistics:
+        outcome.revision += JOINT_STATISTICS
     sent = peers.round * peers.vectors_sent
     # With `gossip.fragments`, a gossip message has only one fragment of the model.
     outcome.models_sent = math.ceil(sent / job.gossip.fragments) if is_gossip else sent
@@ -345,6 +347,7 @@ def build(
         job, source_override="", data_dir=data_dir, own=None, past=None, setting=setting
     )
     parts = peer_samples(job, dataset)
+    job = normalized_for(job, kind)
     if kind == "centralized":
         job = _centralized(job, len(parts))
         conditions = Conditions()
@@ -356,6 +359,13 @@ def build(
     return mixing_peers(
         job, dataset, parts, kind=kind, conditions=conditions, liars=liars, device=torch_device
     )
+
+
+def normalized_for(job: Job, kind: str) -> Job:
+    """Return the job for a kind of run. Baselines and a single peer keep their batch statistics."""
+    if kind == "gossip" and job.partition.parts > 1:
+        return job
+    return replace(job, training=replace(job.training, batch_norm="local"))
 
 
 def check_kind(kind: str) -> None:

@@ -41,6 +41,7 @@ class RunLocal:
     # payload, and Encode follows.
     turn: Turn = UNPLANNED
     leg: Leg | None = None  # the only steps to take now, if the turn is streamed
+    fixed_from: int = 0  # the round from which BatchNorm's statistics are fixed; 0 for never
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +75,7 @@ class LocalDone:
     can_stream: bool = False  # whether the script can take a turn in legs
     max_partners: int | None = None  # whose whole models fit into the memory; None for any
     has_fragment: bool = False  # whether streaming has left a change to send, even without steps
+    fixed_from: int = 0  # as in RunLocal, or 0 if the model has no such layer
 
     @property
     def has_change(self) -> bool:

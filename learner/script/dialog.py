@@ -45,6 +45,7 @@ class Request:
     steps: int
     span: int
     overlap: int
+    fixed_from: int
 
 
 class Dialog:
@@ -117,6 +118,7 @@ class Dialog:
             steps=request.steps,
             delay=request.overlap,
             span=request.span,
+            fixed_from=request.fixed_from,
             noise=self.noise,
             clip=job.privacy.clip,
             mu=script_mu(job),  # the factor of quasi-global momentum, or 0

@@ -97,6 +97,8 @@ class ScriptTrainer:
         self.turn = UNPLANNED  # the turn's span and overlap, which the caller sets before `begin`
         self.leg: Leg | None = None  # the same for a streamed turn's next steps
         self.has_fragment = False  # whether there is a change to send, even without steps
+        self.fixed_from = job.training.fixed_from
+        self.has_batch_norm = False
         self._incomplete_rounds = 0
         self._drawn = 0
         self._progress = Progress(losses=None, steps=0)  # what is not reported yet
@@ -299,15 +301,17 @@ class ScriptTrainer:
         fixed_overlap = 0 if self._job.privacy.active else self._job.training.delay
         if self.turn.is_planned and self.attached.hello.follows_plans and not fixed_overlap:
             overlap = self.turn.overlap if self.leg is None else self.leg.overlap
-            return Request(self._round, steps, self.turn.span, overlap)
+            return Request(self._round, steps, self.turn.span, overlap, self.fixed_from)
         # The script trains one round. A longer turn may have been planned for an earlier script,
         # which could follow plans. This script then trains only the last round of that turn.
-        return Request(self._round + self.turn.span - 1, steps, NO_PLAN, fixed_overlap)
+        last_round = self._round + self.turn.span - 1
+        return Request(last_round, steps, NO_PLAN, fixed_overlap, self.fixed_from)
 
     def _note_progress(self, done: Message) -> None:
         script = self.attached
         script.has_ended = done["ends"]
         script.needs_whole_turn = done["grows"]
+        self.has_batch_norm |= bool(done.get("batch_norm"))
         # Only clients of Flower report their size after a turn, and each turn uses all their data.
         if samples := done["samples"]:
             script.samples = samples

@@ -173,6 +173,7 @@ def take_steps(command: RunLocal, algorithm: Algorithm, exchange: Exchange) -> V
         if isinstance(trainer, ScriptTrainer):
             trainer.turn = command.turn
             trainer.leg = command.leg
+        trainer.fixed_from = command.fixed_from
         trainer.begin(command.round, rests=command.rests)
         message = exchange.snapshot(command.round)  # this takes the steps
         trainer.check()  # raises if a weight is not finite

@@ -22,6 +22,7 @@ from gossipd.inputs.networks import WEIGHT_BYTES
 from gossipd.inputs.site_intercepts import at_site
 from gossipd.messages import Message
 from gossipd.script.model.frozen import hash_tensor
+from gossipd.script.optimization.batch_norm import batch_norms
 from learner import seeds
 from learner.aggregation.distances import exact_norm
 from learner.aggregation.mean import exact_sum
@@ -34,7 +35,7 @@ from learner.errors import LearnerError
 from learner.job import settings
 from learner.job.settings import Job
 from learner.model import networks as models
-from learner.model.trained_part import of_base, still_buffers
+from learner.model.trained_part import of_base, still_buffers, still_layers
 from learner.model.vector import Layout
 from learner.privacy.budget import job_noise_schedule
 from learner.privacy.randomness import Randomness, Repeatable
@@ -127,6 +128,8 @@ def one_peer_on(
     if job.privacy.active:
         check_layers(model)
         compute = PrivateGradients(compute, layout, source, job, frozen)
+    normalizing = batch_norms([model], layout.tensors(model))
+    still = {part for layer in still_layers(model) for part in layer.modules()}
     trainer = Trainer(
         layout.flatten(model)[None],
         layout=layout,
@@ -138,6 +141,7 @@ def one_peer_on(
         frozen=frozen,
         penalty=_penalty(job, layout, [samples.y_train], samples.classes, device),
         shares=_multipliers(job, model, layout, device) if job.model.tunes_base else None,
+        batch_norms=[layer for layer in normalizing if layer not in still],
     )
     if job.privacy.active and not is_live:
         trainer.use_noise(*_noise(job, [count]))

@@ -118,6 +118,10 @@ class LocalTraining(Protocol):
     between_steps: Callable[[], None]  # called between steps, so that other commands can run
     fails_unchanged: bool
     """Whether a `run` that fails leaves the models as they were."""
+    fixed_from: int
+    """As `Training.fixed_from`. The caller may change it before `begin`."""
+    has_batch_norm: bool
+    """Whether the model is known to have a layer that `fixed_from` changes."""
 
     def __len__(self) -> int: ...
 

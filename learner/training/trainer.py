@@ -33,6 +33,7 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.messages import Message, Remedy
+from gossipd.script.optimization import batch_norm
 from learner.aggregation.mean import finite_rows
 from learner.data.batches import Batches
 from learner.data.dataset import Dataset
@@ -108,10 +109,12 @@ class Trainer:
         frozen: Tensor | None = None,
         penalty: Penalty | None = None,
         shares: Tensor | None = None,
+        batch_norms: Sequence[nn.Module] = (),
     ) -> None:
         """`batches` and `samples` (the number of training records) have one entry for each peer.
         `frozen`, bool [d], is true for the values that never change. `shares`, float32, has
-        a factor of the learning rate for each value of the parameters.
+        a factor of the learning rate for each value of the parameters. `batch_norms` are the layers
+        whose statistics are fixed in the run's second half.
         """
         self.x = x
         self.layout = layout
@@ -123,6 +126,10 @@ class Trainer:
         self._frozen = frozen
         self._penalty = penalty
         self._lr_multipliers = shares
+        self.fixed_from = training.fixed_from
+        self.has_batch_norm = bool(batch_norms)
+        self._batch_norms = batch_norms
+        self._gradient_limit = batch_norm.GradientLimit()
         # The parameters of all peers, as the optimizer's only tensor. It is a view of `x`, so a
         # step of the optimizer changes `x`.
         self._parameters = torch.nn.Parameter(x[:, : layout.trained], requires_grad=False)
@@ -248,13 +255,26 @@ class Trainer:
             self._ahead = None
             trained = self.layout.trained
             self.x[:, :trained] += ahead.change.to(self.x.device)
-            self.x[:, trained:].copy_(ahead.buffers)
+            if not self._is_fixed(ahead.round - 1):  # or else they would never be mixed
+                self.x[:, trained:].copy_(ahead.buffers)
             self._losses += ahead.losses
             # They count as steps of this round, unless the peer has jumped to another round to
             # catch up with other peers.
             if ahead.round == round:
                 self._schedule_step += ahead.steps
         self._schedule_step_at_begin = self._schedule_step
+        (batch_norm.fix if self._is_fixed(round) else batch_norm.release)(self._batch_norms)
+
+    def _is_fixed(self, round: int) -> bool:
+        """Whether the model has BatchNorm, with fixed statistics in this round."""
+        return self.has_batch_norm and 0 < self.fixed_from <= round
+
+    def _limited(self, gradients: Tensor) -> Tensor:
+        """Apply the `GradientLimit` in place. The round before the change only measures."""
+        if not self._is_fixed(self._round + 1):
+            return gradients
+        norm = torch.linalg.vector_norm(gradients)
+        return gradients.mul_(self._gradient_limit.factor(norm, limits=self._is_fixed(self._round)))
 
     @contextmanager
     def ahead(self) -> Iterator[int]:
@@ -292,7 +312,7 @@ class Trainer:
         if self._rests:
             return
         for _ in range(steps):
-            self.apply(self._corrected(self._gradient()))
+            self.apply(self._limited(self._corrected(self._gradient())))
 
     def _corrected(self, gradients: Tensor) -> Tensor:
         """Apply scaffold's correction, if it is on, to `gradients` and `x` in place."""
@@ -347,9 +367,9 @@ class Trainer:
         LearnerError (model) if a loss is not finite."""
         if self._rests:
             return torch.zeros_like(self.x)
-        total = self._gradient()
+        total = self._limited(self._gradient())
         for _ in range(batches - 1):
-            total = total + self._gradient()
+            total = total + self._limited(self._gradient())
         return total / batches if batches > 1 else total
 
     def apply(self, gradients: Tensor, steps: int = 1) -> None:
@@ -439,6 +459,8 @@ class Trainer:
         # `sites` is saved only if something depends on it.
         if self._sites and (self._training.passes or self._penalty or self._lr_factor != 1):
             tensors["sites"] = torch.tensor(self._sites)
+        if self._gradient_limit.state is not None:
+            tensors["gradient_limit"] = self._gradient_limit.state
         if self._ahead is not None:
             tensors |= {f"ahead.{key}": v for key, v in self._ahead.state().items()}
         if not copy:
@@ -467,6 +489,7 @@ class Trainer:
         self._schedule_step = self._schedule_step_at_begin = int(state["steps"])
         # Older checkpoints have no round.
         self._round = int(state["round"]) if "round" in state else NO_ROUND
+        self._gradient_limit.state = state.get("gradient_limit")
         ahead = select_prefix("ahead.", state)
         self._ahead = Ahead.restored(ahead) if ahead else None
         self._correction.restore(select_prefix("correction.", state), self.x.device)

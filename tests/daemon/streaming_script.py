@@ -69,6 +69,7 @@ class Script(unreliable_peers.Script):
         self.x = torch.randn(1200, 64, generator=random)
         self.y = (self.x @ torch.randn(64, CLASSES, generator=random)).argmax(1)
         self.model = model = Model(random)
+        owner.on_model(model)
         self.first_weights = model.still.weight.detach().clone()
         self.seen = seen = Seen()
         trained = [weight for name, weight in model.named_parameters() if "still" not in name]

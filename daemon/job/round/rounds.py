@@ -77,6 +77,7 @@ class Rounds:
         configured = setup.configured
         self._local = local
         self._job = job
+        self._fixes_statistics = setup.fixes_statistics
         self._size_bytes = configured.message_bytes
         self._exchange = exchange
         self._work = work
@@ -188,6 +189,8 @@ class Rounds:
         local = self._local
         turn = self._exchange.turn
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
+        is_alone = not (local.progress.position.had_partners or local.trainers.count_others())
+        is_joint = self._fixes_statistics() and not is_alone
         command = RunLocal(
             number,
             restart=restart,
@@ -198,6 +201,7 @@ class Rounds:
             effective_steps=self._paces.effective_steps(number),
             turn=turn,
             leg=self._exchange.history.leg,
+            fixed_from=self._job.training.fixed_from if is_joint else 0,
         )
         self._exchange.on_steps_begin()
         done, vectors = await self._work.train(command)
@@ -383,6 +387,7 @@ class Rounds:
             steps_s=done.steps_s or None,
             plan=gathered.plan,
             step_factor=round(done.step_factor, 4) if done.step_factor < 1 else None,
+            joint_statistics_from=done.fixed_from or None,
             early_s=gathered.early_s,
             exchange_s=gathered.exchange_s,
             slow_peers=gathered.slow,

@@ -352,6 +352,7 @@ class Progress:
             "shortfall": str(self.shortfall),
             "alone_rounds": self.health.alone_rounds,
             "earlier_rounds": self.position.earlier,
+            "joint_statistics_from": self.results.metrics.get("joint_statistics_from"),
             "first_weights": self.start.first_weights,
             "part": None if self.part is None else self.part + 1,
             "samples": self.data.samples,

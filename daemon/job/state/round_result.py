@@ -66,6 +66,7 @@ class RoundResult:
     steps_s: float | None = None  # a script's time in its steps, as it has measured that
     plan: ExchangePlan | None = None  # None for an ordinary exchange
     step_factor: float | None = None  # by which `scaffold` has shortened the round's change
+    joint_statistics_from: int | None = None  # the round, if the model has BatchNorm
     # Set only in the earlier rounds of a longer turn: the last round, which has the exchange.
     exchange_round: int | None = None
 
@@ -147,6 +148,7 @@ class RoundResult:
             bytes_received=0,
             steps_s=steps_s,
             step_factor=self.step_factor,
+            joint_statistics_from=self.joint_statistics_from,
             exchange_round=self.round,
         )
         earlier = [
@@ -213,6 +215,7 @@ SPARSE = (
     "steps_s",
     "plan",
     "step_factor",
+    "joint_statistics_from",
     "exchange_round",
 )
 # The status shows the newest value of these.

@@ -57,6 +57,8 @@ class Choice:
     - `mixes_with_all`: true if a small network mixes all with all (`learner.job.plans`).
     - `scales_steps`: false only in a choice that was made before 0.7.0.
     - `max_owners`: the most peers that keep one joint model.
+    - `fixes_statistics`: whether `training.batch_norm` counts; false in a choice of an earlier
+      release, whose run goes on as it began. A built-in job's choice has nothing else.
     """
 
     keys: tuple[str, ...] = ()
@@ -67,6 +69,7 @@ class Choice:
     mixes_with_all: bool = False
     scales_steps: bool = False
     max_owners: int = MAX_OWNERS
+    fixes_statistics: bool = False
 
 
 def _encode(choice: Choice) -> str:
@@ -76,6 +79,8 @@ def _encode(choice: Choice) -> str:
         del table["scales_steps"], table["mixes_with_all"]
     if choice.max_owners == EARLIER_MAX_OWNERS:  # the same for 0.8.0
         del table["max_owners"]
+    if not choice.fixes_statistics:  # and for 0.9.0
+        del table["fixes_statistics"]
     return json.dumps({key: value for key, value in table.items() if value is not None})
 
 
@@ -101,6 +106,7 @@ def _decode(text: str) -> Choice:
             mixes_with_all=bool(table.get("mixes_with_all")),
             scales_steps=bool(table.get("scales_steps")),
             max_owners=MAX_OWNERS if "max_owners" in table else EARLIER_MAX_OWNERS,
+            fixes_statistics=bool(table.get("fixes_statistics")),
         )
     except (KeyError, TypeError) as error:
         raise ValueError(f"no choice of defaults: {error}") from None
@@ -111,7 +117,7 @@ DEFAULTS = topics.DEFAULTS.with_codec(Codec(_encode, _decode))
 
 def choice_of(notices: Notices, posted: PostedJob | None) -> Choice | None:
     """Return the choice for a run; None if the leader has announced none."""
-    if posted is None or not posted.job.trains_script:
+    if posted is None or not posted.job.model.may_have_batch_norm:
         return None
     for notice in notices.of_all(DEFAULTS.name, posted.run):
         # Only the leader's notice counts. A network without certificates names no leader.
@@ -178,7 +184,7 @@ class Defaults:
             is_decided = traits == last_choice.script or self._has_trained(posted, runs)
             if script is not None and is_decided and open_settings == last_choice.keys:
                 return job, last_choice
-        choice = Choice(scales_steps=True)
+        choice = Choice(scales_steps=True, fixes_statistics=True)
         if NAME in open_settings:
             earlier = self._last_trained(runs)
             job, reason = choose(job, open_settings, script=traits, earlier=earlier)
@@ -191,7 +197,7 @@ class Defaults:
 
     def announce(self, posted: PostedJob, choice: Choice) -> None:
         """Tell all members the choice for a job that this peer has submitted."""
-        if posted.job.trains_script and choice != self.current():
+        if posted.job.model.may_have_batch_norm and choice != self.current():
             self._notices.publish(DEFAULTS, choice, run=posted.run)
 
     def _has_begun(self, posted: PostedJob) -> bool:

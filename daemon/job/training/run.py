@@ -150,6 +150,7 @@ class Run:
             has_plan=is_planned,
             mixes_with_all=lambda: choice().mixes_with_all,
             max_owners=lambda: choice().max_owners,
+            fixes_statistics=lambda: choice().fixes_statistics,
         )
         exchange_class = exchange_of(job)
         self.exchange = exchange_class(setup)

@@ -118,6 +118,11 @@ class Recovery:
         """Whether `undo` can drop the script's momentum."""
         return self._optimizers is not None
 
+    @property
+    def optimizers(self) -> Optimizers | None:
+        """The optimizers that `attach` got, or else those that were found."""
+        return self._optimizers
+
     def find_optimizers(self) -> None:
         """If `attach` got no optimizer, let every torch optimizer call `before_step` from now
         on."""

@@ -44,6 +44,7 @@ class Turn:
     - `share`: with `seconds`, the factor for the learning rate, if it can be applied;
     - `judges`: true if the script's guard must check its steps (`gossipd.script.guard.outliers`);
     - `norm`: the norm of the model's parameters, for that check;
+    - `fixed_from`: the round from which BatchNorm's statistics are fixed; 0 for never;
     - `corrected`: true if shared memory has a correction for the gradients
       (`gossipd.script.correction.gradients`).
     """
@@ -61,6 +62,7 @@ class Turn:
     share: float = 1.0
     judges: bool = False
     norm: float = 0.0
+    fixed_from: int = 0
     corrected: bool = False
     leg: Leg | None = None
 

@@ -148,7 +148,7 @@ class Turns:
             # So is a leg without steps.
             while (self.steps.borrowed or self._state.is_leg) and self.has_done_turn():
                 self._offer()
-        self._position.update_round(self._state)
+        self._update_round()
         self._handle(Script.STEPPED)
 
     def end_turn(self, samples: int) -> None:
@@ -189,6 +189,8 @@ class Turns:
                 f"this script has ended in round {self._peer.round} of {self._peer.rounds}. Its"
                 " model is mixed until the other scripts have ended as well"
             )
+            self._handover.statistics.on_script_ended()
+        self._handover.statistics.leave()  # the script may use its model in any mode now
         if skips_last_turn:
             self._connection.send("left", ends=True)
         else:
@@ -431,7 +433,7 @@ class Turns:
             steps_left = turn.total_steps - (self.steps.taken if turn.has_plan else 0)
             self._end_warnings.on_last_round(steps=steps_left, seconds=turn.seconds)
         self.local.begin_turn(self._attachment, turn)
-        self._position.update_round(self._state)
+        self._update_round()
         if self._privately is not None:
             # A private script takes no step before the daemon has counted it.
             self._handle(Script.WAITS)
@@ -440,6 +442,10 @@ class Turns:
             except Refused:
                 self.close()
                 raise
+
+    def _update_round(self) -> None:
+        self._position.update_round(self._state)
+        self._handover.statistics.follow(self._peer.round)
 
     def _finish(self, reason: str) -> None:
         # A script that gets the final model without a turn has no step left to take.
@@ -464,7 +470,7 @@ class Turns:
         self._handle(Script.GREW)  # disconnects and attaches again, with a longer shared vector
         if self._is_attached:
             self.steps.borrowed = steps
-            self._position.update_round(self._state)
+            self._update_round()
         return True
 
     def _attach_again(self) -> None:

@@ -41,6 +41,7 @@ from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.fragments import Fragments
 from gossipd.script.transport.requests import Leg, Turn
 from gossipd.script.turns.joint_model import ScoreCheck, fingerprint_of
+from gossipd.script.turns.joint_statistics import JointStatistics
 from gossipd.script.turns.mistakes import Mistakes
 
 if TYPE_CHECKING:
@@ -63,6 +64,7 @@ class Handover:
         # Measures turns for the guard, and keeps the state that is needed to undo them.
         self._recovery = Recovery(trained, optimizers, ranks)
         self.guard = ScriptGuard(trained, self._recovery, ranks)
+        self.statistics = JointStatistics(trained)
         self._trained = trained
         self._optimizers = optimizers
         self.mistakes = Mistakes(trained, optimizers)
@@ -125,6 +127,10 @@ class Handover:
             self._judges_fragment = True
             self._recovery.judge_only((turn.leg.weights, self._streamed))
 
+    def schedule_statistics(self, attachment: Attachment, turn: Turn) -> None:
+        fixed_from = turn.fixed_from if attachment.welcome.exchanges_buffers else 0
+        self.statistics.begin_turn(fixed_from, self._recovery.optimizers)
+
     def judge_whole_model(self) -> None:
         """Let `are_finite` and `measure` look at all weights, even after a leg."""
         if self._judges_fragment:
@@ -163,6 +169,7 @@ class Handover:
         self._trained.after_step()
         self._recovery.after_step()
         self.mistakes.after_step()
+        self.statistics.after_step()
 
     def _finish_correction(self) -> None:
         """The correction's own hook for the step's end may run later. It then does nothing."""
@@ -401,6 +408,7 @@ class Handover:
     def leave(self) -> None:
         """Print the last warnings, because the script's steps no longer reach the network."""
         self.forget_flight()
+        self.statistics.leave()
         unshared = self._unshared_watcher
         self._unshared_watcher = None
         if unshared is not None:

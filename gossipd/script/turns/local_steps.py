@@ -52,6 +52,7 @@ class LocalSteps:
                 self._step_scaler.begin_turn(turn.share)
         if turn.judges:
             self._guard.begin_turn(attachment, turn.norm)  # the norm of the model's parameters
+        self._handover.schedule_statistics(attachment, turn)
         self.steps.start_clock(turn.seconds)
 
     def after_step(self) -> None:
@@ -114,6 +115,7 @@ class LocalSteps:
             "steps": steps,
             "writes": has_weights,
             "grows": self._handover.needs_whole_turn,
+            "batch_norm": self._handover.statistics.has_training_layer,
             "loss": loss if steps else None,
             "steps_s": steps_s,
             "step_s": step_s,

@@ -12,6 +12,7 @@ Rules kept here:
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
@@ -19,7 +20,7 @@ from dataclasses import asdict, replace
 from learner.algorithms.revisions import revision_of
 from learner.experiments.store.identity import Keys, Written, with_revision
 from learner.experiments.store.results import Results, StoredRun
-from learner.job.algorithms import GAINED, UNKNOWN_REVISION, settled_revision
+from learner.job.algorithms import GAINED, JOINT_STATISTICS, UNKNOWN_REVISION, settled_revision
 from learner.job.data_sources import is_local
 from learner.job.references import is_code_reference
 from learner.lab.experiment import Spec
@@ -30,6 +31,7 @@ OTHER_SCRIPT = "the script has changed"
 UNKNOWN_DATA = "the release that stored them did not note their data"
 CORRECTED = "an earlier release simulated async peers and slow lines in another way"
 OTHER_HEAD = "an earlier release divided own models into head and body in another way"
+OWN_STATISTICS = "an earlier release would have trained BatchNorm on each peer's batches alone"
 OTHER_REVISION = "their algorithm has changed"
 EARLIER_REVISION = "the release that stored them did not note the revision of their algorithm"
 
@@ -87,14 +89,25 @@ def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
         revision = settled_revision(run.algorithm, run.revision)
         if revision == UNKNOWN_REVISION:
             return EARLIER_REVISION
-        if revision != revision_of(run.algorithm):
+        if revision.removesuffix(JOINT_STATISTICS) != revision_of(run.algorithm):
             return OTHER_REVISION
+    if _may_lack_joint_statistics(run):
+        return OWN_STATISTICS
     if not run.key:  # without a key, nothing shows whether local files are still the same
         return UNKNOWN_DATA if is_local(spec.job.data.source) else ""
     for written in _possible_key_settings(run):
         if with_revision(keys.of(spec, written), run.revision) == run.key:
             return ""
     return OTHER_DATA if spec.script is None else OTHER_SCRIPT
+
+
+def _may_lack_joint_statistics(run: StoredRun) -> bool:
+    """Whether the run is from before 0.10.0, and would differ now if its model has BatchNorm."""
+    spec = run.spec
+    is_earlier = not run.code or re.match(r"gossipd 0\.\d\.", run.code) is not None
+    is_pooled_script = spec.kind == "centralized" and spec.script is not None
+    is_fixed = spec.kind == "gossip" and spec.job.training.fixed_from > 0
+    return is_earlier and spec.job.model.may_have_batch_norm and (is_fixed or is_pooled_script)
 
 
 def _possible_key_settings(run: StoredRun) -> Iterator[Written]:

@@ -93,6 +93,11 @@ class Model:
     )
 
     @property
+    def may_have_batch_norm(self) -> bool:
+        """The built-in networks have none, and that of a base is never trained."""
+        return self.name not in (*NETWORKS, "values")
+
+    @property
     def freezes(self) -> bool:
         """Whether the model's vector has frozen weights. Those of a base are not in it."""
         return self.trained != "all" and not self.base

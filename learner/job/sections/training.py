@@ -6,6 +6,8 @@ from dataclasses import dataclass
 
 from learner.schema import setting
 
+PATIENCES_IN_RUN = 20
+
 
 @dataclass(frozen=True, slots=True)
 class Training:
@@ -183,6 +185,26 @@ class Training:
         since=20,
         continues=True,
     )
+    batch_norm: str = setting(
+        "joint",
+        "with which statistics BatchNorm trains in the run's second half: the joint model's, which"
+        " then stay fixed, or those of each peer's own batches (gossipd manual training)",
+        choices=("joint", "local"),
+        since=27,
+        continues=True,
+    )
+
+    @property
+    def fixed_from(self) -> int:
+        """The round from which BatchNorm trains with fixed joint statistics; 0 for never.
+
+        A job with `patience` may have far more rounds than it will need. Its length is taken to be
+        at most PATIENCES_IN_RUN times its patience.
+        """
+        if self.batch_norm == "local" or self.rounds < 2:
+            return 0
+        length = min(self.rounds, PATIENCES_IN_RUN * self.patience or self.rounds)
+        return (length + 1) // 2 + 1
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ import pytest
 from learner.experiments.commands.unattended import Options, run_experiment
 from learner.experiments.store.identity import Keys
 from learner.experiments.store.results import Results
-from learner.experiments.store.reuse import CORRECTED, find_stored
+from learner.experiments.store.reuse import CORRECTED, OWN_STATISTICS, find_stored
 from learner.lab.experiment import load, specs
 
 EXPERIMENT = """
@@ -113,3 +113,18 @@ def test_a_result_that_was_corrected_since_is_computed_again_and_says_why(result
     for said in (f"stored runs that are computed again: 1, because {CORRECTED}\n", ""):
         run_experiment(file, Options(results.folder, is_quiet=True))
         assert capsys.readouterr().err == said
+
+
+def test_an_earlier_run_with_batch_norm_is_computed_again_and_stays(file, tmp_path, monkeypatch):
+    model = "tests.learner.lab.test_batch_norm:normalized"
+    file.write_text(EXPERIMENT.replace("linear", model).replace("rounds = 1", "rounds = 2"))
+    with monkeypatch.context() as earlier:
+        earlier.setattr("learner.training.assembly.batch_norms", lambda *_: [])
+        run_experiment(file, Options(tmp_path, is_quiet=True))
+    results = Results(tmp_path)
+    change(results, code="gossipd 0.9.0, torch 2")
+    todo = specs(load(file))
+    assert find_stored(results, todo, Keys(1)) == ([None], {OWN_STATISTICS: 1})
+    run_experiment(file, Options(tmp_path, is_quiet=True))
+    assert [run.revision for run in results.runs()] == ["1", "1 with joint BatchNorm"]
+    assert find_stored(results, todo, Keys(1))[0] == [results.runs()[1].key]

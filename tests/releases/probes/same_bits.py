@@ -17,6 +17,7 @@ from daemon.config.settings import Config
 from learner.algorithms.scaffold import Scaffold
 from learner.job.algorithms import TRAITS
 from learner.job.reading import job_from_table
+from learner.job.settings import Training
 from learner.lab import Conditions, build
 from learner.learner import Learner
 from overlay.identity.ids import id_of_key
@@ -32,6 +33,8 @@ JOB = {
     "training": {"rounds": ROUNDS, "local_steps": 3, "batch_size": 16, "min_peers": PEERS},
     "gossip": {"topology": "ring"},
 }
+if hasattr(Training, "fixed_from"):  # as a run of the last release goes on
+    JOB["training"]["batch_norm"] = "local"
 DPSGD = {"algorithm": {"name": "dpsgd"}}
 SLICED = {"gossip": {"topology": "complete"}, "plan": {"bits": 3.0}}
 WAYS = {

@@ -57,6 +57,18 @@ def test_patience_begins_anew_with_a_lower_loss():
     assert not progress.ending.ends_at
 
 
+def test_patience_counts_from_the_round_that_fixes_batch_norm():
+    progress = Progress()
+    local = SimpleNamespace(progress=progress, touch=lambda: None)
+    settings = Training(patience=3, rounds=100_000)
+    patience = Patience(local, settings, can_evaluate=True)
+    number = 0
+    while not progress.ending.ends_at:
+        number += 1
+        patience.add(RoundResult(number, test_loss=0.5, joint_statistics_from=settings.fixed_from))
+    assert (settings.fixed_from, number) == (31, 34)
+
+
 def test_a_proposal_leaves_the_turns_whole_that_a_plan_has_fixed():
     progress = Progress()
     local = SimpleNamespace(progress=progress, touch=lambda: None)

@@ -1,0 +1,100 @@
+"""Changes a script over to fixed BatchNorm statistics (`gossipd.script.optimization.batch_norm`).
+
+The change comes with the first step of a round that the learner names, also within a turn. So it
+does not depend on the plan, and a script that joins or restarts later finds the same rule.
+"""
+
+from __future__ import annotations
+
+import weakref
+from typing import Any
+
+from gossipd.script.correction.correctable import searches_line
+from gossipd.script.hooks.gradient_hooks import GradientHooks
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.model.tensors import local_shard
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.optimization import batch_norm
+from gossipd.script.terminal import say
+
+FIXED = "from round {} on, BatchNorm uses the joint statistics (gossipd manual training)"
+ENDS_EARLY = (
+    "this script ends before round {}, from which BatchNorm would have trained with the joint"
+    " statistics. If the owners' data differ, the model may be much worse for that: tell attach how"
+    " many `steps` the script really takes"
+)
+
+
+class JointStatistics:
+    """The BatchNorm layers of one script."""
+
+    def __init__(self, trained: TrainedModel) -> None:
+        self.has_training_layer = False
+        """Whether the script has taken a step with one of them in training mode."""
+        self._trained = trained
+        self._layers: list[Any] = []
+        self._fixed_from = 0  # a round; 0 for never
+        self._round = 0  # of the next step
+        self._optimizers: Optimizers | None = None
+        self._hooks: GradientHooks | None = None
+        self._limits = weakref.WeakKeyDictionary[Any, batch_norm.GradientLimit]()  # by optimizer
+        self._has_told = False
+
+    @property
+    def _is_fixed(self) -> bool:
+        return 0 < self._fixed_from <= self._round
+
+    def begin_turn(self, fixed_from: int, optimizers: Optimizers | None) -> None:
+        """Call this after the correction has begun its turn, so that the limit covers that too."""
+        batch_norm.release(self._layers)
+        self._fixed_from = fixed_from
+        self._layers = []
+        if fixed_from and self._trained.modules:
+            self._layers = batch_norm.batch_norms(self._trained.modules, self._trained.exchanged())
+        if self._layers and optimizers is not None and optimizers is not self._optimizers:
+            self._optimizers = optimizers
+            self._hooks = GradientHooks(optimizers, self._limit_gradients)
+
+    def follow(self, round: int) -> None:
+        """Prepare the layers for a step of this round."""
+        self._round = round
+        if self._is_fixed:
+            batch_norm.fix(self._layers)
+
+    def after_step(self) -> None:
+        if not self.has_training_layer:
+            self.has_training_layer = any(map(batch_norm.is_asked_to_train, self._layers))
+        if self.has_training_layer and self._is_fixed and not self._has_told:
+            self._has_told = True
+            say(FIXED.format(self._fixed_from))
+
+    def on_script_ended(self) -> None:
+        if self.has_training_layer and self._round < self._fixed_from:
+            say(ENDS_EARLY.format(self._fixed_from))
+
+    def leave(self) -> None:
+        """Give the layers back to the script."""
+        self.begin_turn(0, None)
+
+    def _limit_gradients(self, optimizer: Any) -> None:
+        """The round before the change only measures."""
+        import torch
+
+        is_near = 0 < self._fixed_from <= self._round + 1
+        if not (is_near and self.has_training_layer) or searches_line(optimizer):
+            return
+        weights = (weight for group in optimizer.param_groups for weight in group["params"])
+        gradients = [weight.grad for weight in weights if weight.grad is not None]
+        if not (gradients := [each for each in gradients if each.layout == torch.strided]):
+            return
+        with torch.no_grad():
+            norm = torch.nn.utils.get_total_norm(gradients)
+            norm = norm.full_tensor() if hasattr(norm, "full_tensor") else norm
+            # A fused optimizer gets its gradients with GradScaler's scale.
+            if (scale := getattr(optimizer, "grad_scale", None)) is not None:
+                norm = norm / scale
+            limit = self._limits.setdefault(optimizer, batch_norm.GradientLimit())
+            factor = limit.factor(norm, limits=self._is_fixed)
+            for device in {gradient.device for gradient in gradients}:
+                shards = [local_shard(each) for each in gradients if each.device == device]
+                torch._foreach_mul_(shards, factor.to(device))
