@@ -36,10 +36,19 @@ from learner.lab.conditions import Conditions
 from learner.lab.federated import Federated, Federation
 from learner.lab.liars import Liars
 from learner.lab.rounds import Lockstep
-from learner.lab.run import Outcome, Peers, check_kind, complete, mixing_peers, torch_threads
+from learner.lab.run import (
+    Outcome,
+    Peers,
+    check_kind,
+    complete,
+    mixing_peers,
+    normalized_for,
+    torch_threads,
+)
 from learner.lab.scripts.best import CANDIDATES, choose_best
 from learner.lab.scripts.notes import NO_PATIENCE, notes_on
 from learner.lab.scripts.owners import NO_RECORDS, Owners, Proposal, open_owners
+from learner.lab.scripts.pooling import BACKWARD, STEP
 from learner.lab.scripts.script import Script, check_script
 from learner.lab.weights import Weights
 from learner.training.evaluation import Evaluation, mean_of
@@ -163,6 +172,7 @@ def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes:
     `kind` and to the script. Adds to `notes` where gossipd departs from its usual choice.
     """
     length = proposal.job["training"]
+    written = normalized_for(written, kind)
     training = replace(written.training, rounds=length["rounds"], local_steps=length["local_steps"])
     # Replace the partition's kind "none" by the default, so that each owner has a part.
     job = replace(written, training=training, partition=Partition(parts=written.partition.parts))
@@ -260,7 +270,7 @@ class _FederatedScripts(Federated):
 
 class _PooledScripts(Lockstep):
     """Owners whose scripts average their gradients in every step, and so keep equal weights. The
-    exchange at the end of a round only averages BatchNorm's statistics.
+    exchange at the end of a round only averages buffers that they compute from their own records.
     """
 
     def __init__(self, owners: Owners, parts: Sequence[Tensor]) -> None:
@@ -274,6 +284,10 @@ class _PooledScripts(Lockstep):
         )
         self._pool = owners.pool
         self._trainers = owners.trainers
+
+    @property
+    def has_joint_statistics(self) -> bool:
+        return bool(self._pool.places - {STEP, BACKWARD})
 
     def _mixed(self, messages: Tensor) -> Tensor:
         """Give all owners the mean model of those that have taken the most steps. An owner whose
@@ -289,7 +303,7 @@ class _PooledScripts(Lockstep):
         """
         self._pool.begin_round(self.present)
         super().step()
-        if not self._pool.means and self._job.training.local_steps > 1:
+        if not self._pool.places & {STEP, BACKWARD} and self._job.training.local_steps > 1:
             raise CannotPool(NO_GRADIENTS)
 
 

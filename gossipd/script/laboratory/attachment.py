@@ -52,6 +52,9 @@ class Laboratory:
     ) -> None:
         """Read SETUP from the owner's `folder`, and seed torch."""
         import torch
+        from torch.nn.modules.batchnorm import _BatchNorm
+
+        from gossipd.script.laboratory.pooled_statistics import pool_statistics
 
         setup = json.loads((folder / SETUP).read_bytes())
         self._folder = folder
@@ -67,6 +70,9 @@ class Laboratory:
         self._pooled = None
         if setup["pools"] and parameters:
             self._pooled = PooledGradients(parameters, optimizers)
+            layers = (layer for module in trained.modules for layer in module.modules())
+            if any(isinstance(layer, _BatchNorm) for layer in layers):
+                pool_statistics(self._pooled.average_statistics, trained.declared.personal())
         if torch.initial_seed() == setup["shared_seed"]:
             torch.manual_seed(setup["own_seed"])
 

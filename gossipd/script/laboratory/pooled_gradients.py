@@ -9,7 +9,10 @@ The script and the laboratory (`learner.lab.scripts.pooling`) exchange these mes
   then for each parameter 1 if it has a gradient, else 0;
 - `gradients`, from the script, says that the segment now holds this owner's gradients. Its field
   `is_step` is true if an optimizer is about to use them;
-- `pooled` is the laboratory's answer. If its field `changed` is true, the segment holds the mean.
+- `statistics`, from the script, says that the segment begins with so many float64 `values` of a
+  BatchNorm layer. `call` counts these messages since the last step;
+- `pooled` is the laboratory's answer. The segment holds the mean of so many `owners`, unless that
+  number is 0.
 """
 
 from __future__ import annotations
@@ -28,6 +31,8 @@ from gossipd.system.shared_memory import map_memory, new_segment
 if TYPE_CHECKING:
     from torch import Tensor
 
+MIN_BYTES = 1 << 21  # of the segment: room for the statistics of 131,072 channels
+
 
 class PooledGradients:
     """The hooks of one script. They do nothing before `begin`."""
@@ -36,10 +41,13 @@ class PooledGradients:
         import torch
 
         sizes = [weight.numel() for weight in parameters]
-        self._size_bytes = BYTES_PER_VALUE * (sum(sizes) + len(sizes))
+        self._count = sum(sizes) + len(sizes)
+        self._size_bytes = max(BYTES_PER_VALUE * self._count, MIN_BYTES)
         self._segment = new_segment(self._size_bytes)
         memory = map_memory(self._segment, self._size_bytes)
-        values = torch.frombuffer(memory, dtype=torch.float32)
+        values = torch.frombuffer(memory, dtype=torch.float32, count=self._count)
+        self._statistics = torch.frombuffer(memory, dtype=torch.float64, count=MIN_BYTES // 8)
+        self._calls = 0
         *parts, self._has_gradient = torch.split(values, [*sizes, len(sizes)])
         self._parameters = parameters
         self._shared = [
@@ -54,7 +62,8 @@ class PooledGradients:
 
     def begin(self, channel: JsonChannel) -> None:
         """Give the laboratory the shared memory. Raises ChannelClosed."""
-        channel.send("pool", segments=[self._segment], size_bytes=self._size_bytes)
+        sizes = {"size_bytes": self._size_bytes, "values": self._count}
+        channel.send("pool", segments=[self._segment], **sizes)
         os.close(self._segment)
         self._channel = channel
 
@@ -79,19 +88,34 @@ class PooledGradients:
         self._is_backward_running = False
         self._average(is_step=False)
 
+    def average_statistics(self, own: Tensor) -> tuple[Tensor, int] | None:
+        """See `gossipd.script.laboratory.pooled_statistics.Average`."""
+        if self._channel is None or self._is_paused:
+            return None
+        shared = self._statistics[: len(own)].copy_(own)
+        self._calls += 1
+        owners = self._ask("statistics", values=len(own), call=self._calls)
+        return shared.to(own.device, copy=True), owners
+
     def _before_step(self, optimizer: Any) -> None:
+        self._calls = 0
         self._average(is_step=True)
 
     def _average(self, *, is_step: bool) -> None:
         if self._channel is None or self._is_paused:
             return
         self._write()
-        self._channel.send("gradients", is_step=is_step)
+        if self._ask("gradients", is_step=is_step):
+            self._read()
+
+    def _ask(self, kind: str, **fields: Any) -> int:
+        """Send a message, and return the answer's number of owners."""
+        assert self._channel is not None
+        self._channel.send(kind, **fields)
         answer = self._channel.receive()
         assert answer is not None
         assert answer["kind"] == "pooled", "the laboratory sends nothing else within a turn"
-        if answer["changed"]:
-            self._read()
+        return int(answer["owners"])
 
     def _write(self) -> None:
         for weight, shared in zip(self._parameters, self._shared, strict=True):

@@ -45,7 +45,7 @@ from learner.data.dataset import Dataset
 from learner.errors import LearnerError
 from learner.job.lengths import leaving_length_open
 from learner.job.settings import Job
-from learner.lab.scripts.pooling import GradientPool
+from learner.lab.scripts.pooling import BACKWARD, STEP, GradientPool
 from learner.lab.scripts.processes import Common, OwnerProcess, common_environment
 from learner.lab.scripts.script import Script
 from learner.model.fragments import Ranges
@@ -100,7 +100,8 @@ class Owner(ScriptTrainer):
         # Each evaluation, with the rounds that were done then.
         self.evaluations: list[tuple[int, Evaluation]] = []
         self._pool = pool
-        self._gradients: Tensor | None = None  # the script's shared memory, if the run pools
+        # Two views of the script's shared memory, if the run pools.
+        self._gradients = self._statistics = torch.empty(0)
         self._scoring = scoring_of(job, NO_RECORDS)
         try:
             super().__init__(
@@ -165,25 +166,24 @@ class Owner(ScriptTrainer):
         self.mark_joint()
 
     def _serve_pool(self) -> None:
-        """Answer the script's requests for pooling, if it has sent any.
-
-        The request "pool" passes the shared memory that holds its gradients. The request
-        "gradients" asks to replace them by the mean of all owners' gradients.
-        """
-        if (shared := self.attached.server.take("pool")) is not None:
-            segment = self.attached.server.take_segment()
+        """Answer the script's requests (`gossipd.script.laboratory.pooled_gradients`), if any."""
+        server = self.attached.server
+        if (shared := server.take("pool")) is not None:
+            segment = server.take_segment()
             memory = map_memory(segment, shared["size_bytes"])
             os.close(segment)
-            self._gradients = torch.frombuffer(memory, dtype=torch.float32)
-        if (offer := self.attached.server.take("gradients")) is not None:
-            assert self._gradients is not None
-            is_changed = self._pool.average(
-                self.number,
-                self._gradients,
-                weight=self.attached.hello.batch_size or 1,
-                is_step=offer["is_step"],
-            )
-            self.attached.server.send("pooled", changed=is_changed)
+            self._gradients = torch.frombuffer(memory, dtype=torch.float32, count=shared["values"])
+            self._statistics = torch.frombuffer(memory, dtype=torch.float64, count=len(memory) // 8)
+        if (offer := server.take("gradients")) is not None:
+            self._average(self._gradients, STEP if offer["is_step"] else BACKWARD)
+        if (offer := server.take("statistics")) is not None:
+            count = offer["values"]
+            self._average(self._statistics[:count], f"call {offer['call']} with {count} values")
+
+    def _average(self, values: Tensor, place: str) -> None:
+        weight = self.attached.hello.batch_size or 1
+        owners = self._pool.average(self.number, values, weight=weight, place=place)
+        self.attached.server.send("pooled", owners=owners)
 
     def take_progress(self) -> Progress:
         progress = super().take_progress()
