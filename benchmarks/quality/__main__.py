@@ -13,10 +13,13 @@ with its damping held at 1. Exit code 1 if the default is behind FedAvg by more 
 of an error) in more than four cases, or in one with IID data; if it collapses; or if it lacks a
 lead that `report.MIN_LEADS` names.
 
-With `--exchanges equal-time`, an exchange takes as long as 16 steps, or 24 in the two deep tasks.
+With `--exchanges equal-time`, an exchange takes as long as 16 steps, or 24 in the deep tasks.
 `streamed` trains meanwhile. `waiting`, `fedavg` and `diloco` wait, and so take about two thirds of
 the steps. The last two send whole models, but wait no longer for them. Exit code 1 if `streamed` is
 behind `waiting` in more than four cases, or if it collapses.
+
+For tasks with BatchNorm, `own-statistics` is `streamed` with training.batch_norm = "local", and
+`fedavg-groupnorm` has GroupNorm in its place. Each score is followed by its distance to `pooled`.
 """
 
 from __future__ import annotations
@@ -39,8 +42,8 @@ from benchmarks.quality.runs import (
     EQUAL_TIME,
     EXCHANGES,
     METHODS,
+    ON_REQUEST,
     RATES,
-    UNDAMPED,
     Run,
     read_results,
 )
@@ -59,7 +62,7 @@ def parse(argv: list[str] | None) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    usual_methods = [method for method in METHODS if method != UNDAMPED]
+    usual_methods = [method for method in METHODS if method not in ON_REQUEST]
     add("--data", type=Path, required=True, metavar="DIR")
     add(
         "--tasks",

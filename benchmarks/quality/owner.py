@@ -18,7 +18,8 @@ import gossipd.attaching
 def main(run_json: str, records_file: str) -> None:
     """Train until the laboratory ends the run. The first owner scores the model."""
     from benchmarks.quality.fragile import FRAGILE, FragileScript
-    from benchmarks.quality.runs import POOLED, Run
+    from benchmarks.quality.normalized import with_group_norm
+    from benchmarks.quality.runs import GROUP_NORM, POOLED, Run
     from benchmarks.quality.tasks import TASKS, Script, constant, owners_of
 
     run = Run(**json.loads(run_json))
@@ -37,6 +38,8 @@ def main(run_json: str, records_file: str) -> None:
         if run.method == POOLED:
             task = replace(task, batch=task.batch * owners)
             records = replace(records, parts=[numpy.concatenate(records.parts)])
+        if run.method == GROUP_NORM:
+            task = replace(task, model=lambda: with_group_norm(TASKS[run.task].model()))
         script = Script(task, records, owner, steps=steps, seed=run.seed)
     rates = [(group, group["lr"]) for each in script.optimizers for group in each.param_groups]
     peer = gossipd.attach(

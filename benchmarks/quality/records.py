@@ -9,7 +9,7 @@ import math
 import re
 import sysconfig
 import zlib
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import numpy
@@ -38,6 +38,9 @@ LABEL_FEATURES = 32
 LABEL_CLASSES = 5
 UNLABELLED = -100  # `cross_entropy` ignores this target
 MAX_SPLIT_TRIES = 10_000
+# The contrast and the brightness of four scanners.
+SCANNERS = ((1.0, 0.0), (0.5, 0.8), (1.5, -0.5), (0.8, -1.0))
+EQUAL = 1000.0  # a Dirichlet parameter that gives all owners the same classes
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +110,48 @@ def pictures(
     return Records(
         x, y, test_x, test_y, [numpy.flatnonzero(owner_of == owner) for owner in range(owners)]
     )
+
+
+def scanned(records: Records) -> Records:
+    """Give each owner's pictures a scanner of their own. The test has all scanners."""
+    owner_of = torch.empty(len(records.y), dtype=torch.long)
+    for owner, rows in enumerate(records.parts):
+        owner_of[rows] = owner
+
+    def by(scanner: Tensor, images: Tensor) -> Tensor:
+        contrast, brightness = torch.tensor(SCANNERS)[scanner % len(SCANNERS)].T[
+            ..., None, None, None
+        ]
+        return torch.addcmul(brightness, images, contrast)
+
+    test_x = by(torch.arange(len(records.test_y)), records.test_x)
+    return replace(records, x=by(owner_of, records.x), test_x=test_x)
+
+
+def discs(_data: Path, owners: int, seed: int, *, side: int = 16) -> Records:
+    """Noisy pictures of a disc and a square of the same brightness. The mask has only the disc."""
+    random = torch.Generator().manual_seed(seed)
+    count = 5000
+    grid = torch.stack(torch.meshgrid([torch.arange(side)] * 2, indexing="ij"), -1)
+    centres = 3 + (side - 7) * torch.rand(2, count, 1, 1, 2, generator=random)
+    radii = 2 + 2 * torch.rand(2, count, 1, 1, generator=random)
+    disc = (grid - centres[0]).norm(dim=-1) < radii[0]
+    square = (grid - centres[1]).abs().amax(-1) < radii[1]
+    x = (disc | square)[:, None] + 0.2 * torch.randn(count, 1, side, side, generator=random)
+    parts = _consecutive([4000 // owners] * owners)
+    return scanned(Records(x[:4000], disc[:4000].long(), x[4000:], disc[4000:].long(), parts))
+
+
+def lab_values(_data: Path, owners: int, seed: int) -> Records:
+    """A table whose classes follow one rule. Each owner's patients have other mean values."""
+    random = torch.Generator().manual_seed(seed)
+    count = 12_000
+    means = torch.randn(owners, LABEL_FEATURES, generator=random)
+    x = torch.randn(count, LABEL_FEATURES, generator=random) + means[torch.arange(count) % owners]
+    hidden = (x @ torch.randn(LABEL_FEATURES, 16, generator=random) / LABEL_FEATURES**0.5).tanh()
+    y = (hidden @ torch.randn(16, LABEL_CLASSES, generator=random)).argmax(1)
+    parts = [numpy.arange(owner, 8000, owners) for owner in range(owners)]
+    return Records(x[:8000], y[:8000], x[8000:], y[8000:], parts)
 
 
 @functools.cache

@@ -12,7 +12,10 @@ from benchmarks.quality.runs import (
     DILOCO,
     EQUAL_TIME,
     FEDAVG,
+    GROUP_NORM,
     METHODS,
+    OWN_STATISTICS,
+    POOLED,
     STREAMED,
     WAITING,
     Results,
@@ -79,9 +82,19 @@ def _print_tables(cases: Cases, judged: str) -> None:
         for case, scores in cases.items():
             if _title_of(case[0]) != title:
                 continue
-            cells = [f"{fmean(scores[name]):.4g}" if name in scores else "" for name in methods]
+            cells = [_cell(scores, method) for method in methods]
             better = ", ".join(_better_than(judged, case[0], scores))
             print(f"| {' | '.join([*case, *cells, better])} |")
+
+
+def _cell(scores: Mapping[str, Sequence[float]], method: str) -> str:
+    """Write a method's mean, and in brackets how much higher it is than that of pooled training."""
+    if method not in scores:
+        return ""
+    mean = fmean(scores[method])
+    if method == POOLED or POOLED not in scores:
+        return f"{mean:.4g}"
+    return f"{mean:.4g} ({mean - fmean(scores[POOLED]):+.2g})"
 
 
 def _title_of(task: str) -> str:
@@ -170,7 +183,9 @@ def _has_collapsed(task: str, scores: Sequence[float], baseline: Sequence[float]
 
 
 def _baselines(scores: Mapping[str, Sequence[float]]) -> list[str]:
-    return [name for name in (FEDAVG, DILOCO, WAITING) if name in scores]
+    return [
+        name for name in (FEDAVG, GROUP_NORM, DILOCO, WAITING, OWN_STATISTICS) if name in scores
+    ]
 
 
 def _better_than(method: str, task: str, scores: Mapping[str, Sequence[float]]) -> list[str]:

@@ -3,7 +3,7 @@
 In the comparison in *equal time*, the unit of time is one step, and a whole compressed exchange
 takes E steps. The streamed plan has turns of E steps, and waits only for its last exchange. The
 other methods have turns of 2E steps, and wait for each exchange. So in the time of k such turns and
-their exchanges, they take 2kE steps, and the streamed plan takes (3k − 1)E.
+their exchanges, they take 2kE steps, and the streamed plan takes (3k − 1)E, like pooled training.
 """
 
 from __future__ import annotations
@@ -22,7 +22,11 @@ DEFAULT = "default"
 UNDAMPED = "undamped"
 WAITING = "waiting"
 STREAMED = "streamed"
-METHODS = (POOLED, FEDAVG, DILOCO, DEFAULT, UNDAMPED, WAITING, STREAMED)
+GROUP_NORM = "fedavg-groupnorm"
+OWN_STATISTICS = "own-statistics"
+METHODS = (POOLED, FEDAVG, GROUP_NORM, DILOCO, DEFAULT, UNDAMPED, WAITING, OWN_STATISTICS, STREAMED)
+ON_REQUEST = (UNDAMPED, GROUP_NORM, OWN_STATISTICS)
+NEVER_WAITING = (POOLED, OWN_STATISTICS, STREAMED)  # in equal time
 RATES = ("constant", "falling")
 
 EQUAL_TIME = "equal-time"
@@ -33,7 +37,7 @@ EXCHANGES = {
     "whole": (POOLED, FEDAVG, DEFAULT, UNDAMPED),
     "planned": (FEDAVG, DEFAULT, UNDAMPED),
     "whole-30": (FEDAVG, DEFAULT, UNDAMPED),
-    EQUAL_TIME: (FEDAVG, DILOCO, WAITING, STREAMED),
+    EQUAL_TIME: (FEDAVG, GROUP_NORM, DILOCO, WAITING, *NEVER_WAITING),
 }
 EXCHANGE_STEPS = 16  # E
 DEEP_EXCHANGE_STEPS = 24  # E for the deep tasks
@@ -55,7 +59,7 @@ class Run:
         """The steps between two exchanges of a weight."""
         if self.exchange != EQUAL_TIME:
             return TURN_STEPS[self.exchange]
-        return self._exchange_steps if self.method == STREAMED else 2 * self._exchange_steps
+        return self._exchange_steps if self.method in NEVER_WAITING else 2 * self._exchange_steps
 
     @property
     def turns(self) -> int:
@@ -63,7 +67,7 @@ class Run:
         if self.exchange != EQUAL_TIME:
             return self.steps // self.turn_steps
         waiting_turns = math.ceil(self.steps / (3 * self._exchange_steps))
-        return 3 * waiting_turns - 1 if self.method == STREAMED else waiting_turns
+        return 3 * waiting_turns - 1 if self.method in NEVER_WAITING else waiting_turns
 
     @property
     def _exchange_steps(self) -> int:

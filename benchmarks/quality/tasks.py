@@ -17,7 +17,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 from torch.optim import Optimizer
 
-from benchmarks.quality import records
+from benchmarks.quality import normalized, records
 from benchmarks.quality.records import Records
 
 OWNERS = 4
@@ -91,42 +91,6 @@ class Transformer(nn.Module):
         return logits
 
 
-def normed_convolution(inputs: int, outputs: int, *, size: int = 3, stride: int = 1) -> nn.Module:
-    """A convolution and its BatchNorm."""
-    convolution = nn.Conv2d(inputs, outputs, size, stride, padding=size // 2, bias=False)
-    return nn.Sequential(convolution, nn.BatchNorm2d(outputs))
-
-
-class ResidualBlock(nn.Module):
-    """Two convolutions and a shortcut. A block that adds channels halves the picture's sides."""
-
-    def __init__(self, inputs: int, outputs: int) -> None:
-        super().__init__()
-        stride = 1 if inputs == outputs else 2
-        self.first = normed_convolution(inputs, outputs, stride=stride)
-        self.second = normed_convolution(outputs, outputs)
-        self.shortcut: nn.Module = nn.Identity()
-        if inputs != outputs:
-            self.shortcut = normed_convolution(inputs, outputs, size=1, stride=stride)
-
-    def forward(self, pictures: Tensor) -> Tensor:
-        change = self.second(functional.relu(self.first(pictures)))
-        return functional.relu(self.shortcut(pictures) + change)
-
-
-def narrow_resnet() -> nn.Module:
-    """ResNet-18 (He et al., 2016) with an eighth of its channels, for small grey pictures."""
-    channels = (8, 8, 8, 16, 16, 32, 32, 64, 64)
-    return nn.Sequential(
-        normed_convolution(1, channels[0]),
-        nn.ReLU(),
-        *(ResidualBlock(inputs, outputs) for inputs, outputs in pairwise(channels)),
-        nn.AdaptiveAvgPool2d(1),
-        nn.Flatten(),
-        nn.Linear(channels[-1], 10),
-    )
-
-
 class InBfloat16(nn.Module):
     """A perceptron whose weights have 16 bits."""
 
@@ -182,9 +146,20 @@ def cross_entropy(logits: Tensor, targets: Tensor) -> Tensor:
     return functional.cross_entropy(logits.flatten(0, -2), targets.flatten())
 
 
+def accuracy(logits: Tensor, targets: Tensor) -> float:
+    """In per cent."""
+    return 100 * float((logits.argmax(-1) == targets).double().mean())
+
+
+def dice(logits: Tensor, masks: Tensor) -> float:
+    """The Dice coefficient of all pixels, in per cent."""
+    found = logits.argmax(-1)
+    return 200 * float((found * masks).sum() / (found.sum() + masks.sum()))
+
+
 @dataclass(frozen=True, slots=True)
 class Task:
-    """One script. Its score is the accuracy in per cent, or the loss if it `scores_loss`."""
+    """One script. Its result is its `score`, or the loss if it `scores_loss`."""
 
     load: Callable[[Path, int, int], Records]  # from the data folder, the owners and the seed
     model: Callable[[], nn.Module]
@@ -194,6 +169,7 @@ class Task:
     loss: Callable[[Tensor, Tensor], Tensor] = cross_entropy
     batch: int = 32
     clip: float = 0.0  # the largest norm of a gradient; 0: any
+    score: Callable[[Tensor, Tensor], float] = accuracy
     scores_loss: bool = False
     owners: int = OWNERS
     steps: int = STEPS
@@ -292,6 +268,16 @@ LATER_TASKS = {
     ),
     "partial-labels": Task(records.partial_labels, OneHeadPerOwner, 0.05, sgd, steps=300),
 }
+_resnet = partial(
+    Task, model=normalized.narrow_resnet, rate=0.03, optimizer=sgd, batch=16, steps=960
+)
+_pretrained = partial(Task, model=normalized.pretrained_resnet, rate=0.001, batch=16, steps=300)
+
+
+def _with_scanners(data: Path, owners: int, seed: int) -> Records:
+    return records.scanned(fashion(data, owners, seed, alpha=records.EQUAL))
+
+
 # In the models above, the first layer has most of the weights. In these, many layers share them.
 DEEP_TASKS = {
     "gpt": Task(
@@ -303,8 +289,20 @@ DEEP_TASKS = {
         scores_loss=True,
         steps=960,
     ),
-    "resnet": Task(fashion, narrow_resnet, 0.03, sgd, batch=16, steps=960),
+    "resnet": _resnet(fashion),
 }
+# With BatchNorm. All but the first two were written after the rule for its statistics was chosen.
+NORMALIZED_TASKS = {
+    "resnet-scanners": _resnet(_with_scanners),
+    "resnet-iid": _resnet(partial(fashion, alpha=records.EQUAL)),
+    "mobilenet": Task(_with_scanners, normalized.mobilenet, 0.003, batch=16),
+    "densenet": Task(partial(fashion, side=28), normalized.densenet, 0.05, sgd, batch=16),
+    "unet": Task(records.discs, normalized.UNet, 0.003, batch=8, score=dice),
+    "table": Task(records.lab_values, normalized.table_network, 0.003),
+    "pretrained": _pretrained(partial(fashion, side=28)),
+    "pretrained-iid": _pretrained(partial(fashion, side=28, alpha=records.EQUAL)),
+}
+DEEP_TASKS |= NORMALIZED_TASKS
 TASKS |= LATER_TASKS | DEEP_TASKS
 
 
@@ -371,4 +369,4 @@ class Script:
             return None
         if self._task.scores_loss:
             return float(self._task.loss(outputs, self._data.test_y))
-        return 100 * float((outputs.argmax(-1) == self._data.test_y).double().mean())
+        return self._task.score(outputs, self._data.test_y)

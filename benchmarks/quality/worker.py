@@ -16,7 +16,18 @@ from unittest.mock import patch
 
 import torch
 
-from benchmarks.quality.runs import DILOCO, FEDAVG, POOLED, STREAMED, UNDAMPED, WAITING, Run, record
+from benchmarks.quality.runs import (
+    DILOCO,
+    FEDAVG,
+    GROUP_NORM,
+    OWN_STATISTICS,
+    POOLED,
+    STREAMED,
+    UNDAMPED,
+    WAITING,
+    Run,
+    record,
+)
 from benchmarks.quality.tasks import TASKS, owners_of
 from learner.job.reading import job_from_table
 from learner.job.settings import Job
@@ -43,9 +54,11 @@ def job_of(run: Run) -> Job:
         "partition": {"parts": 1 if run.method == POOLED else owners_of(run.task)},
         "training": {"rounds": run.turns, "local_steps": run.turn_steps, "guard": False},
     }
+    if run.method == OWN_STATISTICS:
+        table["training"]["batch_norm"] = "local"
     if run.method == DILOCO:
         table |= {"algorithm": DILOCO_ALGORITHM, "gossip": {"topology": "complete"}}
-    elif run.method == STREAMED:
+    elif run.method in (OWN_STATISTICS, STREAMED):
         table["plan"] = {"bits": BITS, "fragments": FRAGMENTS}
     elif run.method == WAITING or run.exchange == "planned":
         table["plan"] = {"bits": BITS}
@@ -55,7 +68,7 @@ def job_of(run: Run) -> Job:
 def simulate(run: Run, data: Path) -> float | None:
     """Return the score of the final model; None if training has diverged."""
     job = job_of(run)
-    kind = {POOLED: "local", FEDAVG: "federated"}.get(run.method, "gossip")
+    kind = {POOLED: "local", FEDAVG: "federated", GROUP_NORM: "federated"}.get(run.method, "gossip")
     damping = (
         patch("learner.algorithms.scaffold_outer.MIN_DAMPING", 1.0)
         if run.method == UNDAMPED
