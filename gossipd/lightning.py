@@ -19,7 +19,7 @@ from gossipd.installing import install_command
 from gossipd.peer import Peer
 from gossipd.script.terminal import say
 from gossipd.script.turns.joint_model import has_same_shapes
-from gossipd.trainers import evaluation
+from gossipd.trainers import evaluation, pruning
 from gossipd.trainers.checkpoints import RUN_KEY, attach_trainer
 from gossipd.trainers.run import (
     NOT_JOINT,
@@ -105,6 +105,7 @@ class GossipCallback(Callback):
             defaults["steps"] = proposed_steps(
                 self._wanted_step_count, resumed_at=resumed_at, epochs=epochs
             )
+        pruning.add_masks(pruning.pruning_callbacks(trainer))
         peer, self._run_key = attach_trainer(
             pl_module, defaults | self._options, resumed_at=resumed_at, resumed_key=self._run_key
         )
@@ -230,7 +231,11 @@ class GossipCallback(Callback):
         if not self._has_begun and trainer.global_step:
             self.on_train_start(trainer, pl_module)
             self.on_train_end(trainer, pl_module)
-        return_with_joint_model(self.peer, suspect=self._copying_callbacks or "another callback")
+        if (callbacks := pruning.pruning_callbacks(trainer)) and self.peer and self.peer.finished:
+            pruning.return_pruned(self.peer, pl_module, callbacks)
+        else:
+            suspect = self._copying_callbacks or "another callback"
+            return_with_joint_model(self.peer, suspect=suspect)
 
     def on_exception(self, trainer: Any, pl_module: Any, exception: BaseException) -> None:
         """Leave the run, also if the process lives on, as a notebook's does after Ctrl-C."""

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.model.names import by_unwrapped_name, unwrapped_name
+from gossipd.script.model.pruning import mask_names
 from gossipd.script.subclasses import is_quantized, is_wrapper, plain
 
 if TYPE_CHECKING:
@@ -155,8 +156,9 @@ def _state_extras(
     # Personal statistics are no constants: an export would have their values from before training.
     buffers -= {id(buffer) for _, buffer in averaged_buffers(model) if id(buffer) in personal}
     extras: StateExtras = {"tied": {}, "constants": {}}
+    masks = set(mask_names(exchanged, exchanged))
     for name, tensor in exchanged.items():
-        if not tensor.is_floating_point():
+        if not tensor.is_floating_point() or name in masks:
             extras.setdefault("integers", {})[name] = str(tensor.dtype).removeprefix("torch.")
     for name, tensor in model.state_dict(keep_vars=True).items():
         unwrapped = unwrapped_name(model, name)

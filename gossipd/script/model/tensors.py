@@ -35,6 +35,7 @@ from gossipd.script.model.buckets import (
     read_scalars,
 )
 from gossipd.script.model.names import unwrapped_name
+from gossipd.script.model.pruning import mask_names
 from gossipd.script.model.selection import (
     UNDECLARED,
     Roles,
@@ -160,6 +161,7 @@ class Tensors:
             )
         self.parameters = [(name, tuple(tensor.shape)) for name, tensor in self._parameters.items()]
         self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
+        self._masks = mask_names(self._buffers, self._parameters)
         self._bucket_values = min(COPY_VALUES, dimension(self.parameters) // 4)
 
     def write(
@@ -192,6 +194,7 @@ class Tensors:
         self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
     ) -> None:
         self.load_shards(self._own(self.parts(source, buffers, ranges)))
+        self._round_masks()
 
     def add(
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
@@ -215,6 +218,11 @@ class Tensors:
             values = bucket.gather(targets, bucket.dtype)
             bucket.scatter(values.add_(bucket.gather(parts, torch.float32)), targets)
         self._add_to_buffers(new_parts[parameter_count:], changes[parameter_count:])
+        self._round_masks()
+
+    def _round_masks(self) -> None:
+        for name in self._masks:
+            local_shard(self._buffers[name]).round_()
 
     def _add_to_buffers(self, mixed: Sequence[Part], changes: Sequence[Part]) -> None:
         """Add the mixing's change to the buffers, so that they keep what they have gathered since

@@ -271,6 +271,9 @@ class Turns:
         """
         if self._privately is not None:
             self._privately.check()  # raises Refused if a tensor has changed without noise
+        if self._is_attached and not ends:
+            with self._leaving_if_refused():
+                self._handover.check_masks(self._attachment)
         has_unsent = self._has_unsent_change(ends=ends)
         self.held.on_offer()
         has_steps = False
@@ -437,11 +440,16 @@ class Turns:
         if self._privately is not None:
             # A private script takes no step before the daemon has counted it.
             self._handle(Script.WAITS)
-            try:
+            with self._leaving_if_refused():
                 self._privately.on_turn(asdict(turn))
-            except Refused:
-                self.close()
-                raise
+
+    @contextmanager
+    def _leaving_if_refused(self) -> Iterator[None]:
+        try:
+            yield
+        except Refused:
+            self.close()
+            raise
 
     def _update_round(self) -> None:
         self._position.update_round(self._state)

@@ -25,6 +25,7 @@ from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.model.buckets import Downloads
 from gossipd.script.model.fingerprint import Fingerprint
 from gossipd.script.model.pieces import Range
+from gossipd.script.model.pruning import refuse_late_masks
 from gossipd.script.model.tensors import Ranges, Tensors, Weights, dimension
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.model.unshared import UnsharedWatcher
@@ -189,6 +190,13 @@ class Handover:
     def undo(self) -> None:
         """Restore the optimizers and the unexchanged tensors. `apply` has replaced the weights."""
         self._recovery.undo()
+
+    def check_masks(self, attachment: Attachment) -> None:
+        """Raise Refused if the script has pruned with a new mask. This looks once in a turn."""
+        if attachment.welcome.exchanges_buffers and not (self.leg and self.leg.weights[0]):
+            trained = self._trained
+            exchanged = set(map(id, trained.exchanged()))
+            refuse_late_masks(trained.modules, exchanged, trained.declared.personal())
 
     def has_new_layers(self) -> bool:
         """Check whether `has_grown` would be true, and change nothing."""
