@@ -87,6 +87,7 @@ def _installation() -> Iterator[Path]:
     """Yield the paths of Python itself, of gossipd, and of other packages that setuptools has
     installed as editable.
     """
+    yield Path(sys.executable)  # it may be a link that leads out of the prefixes
     for prefix in map(Path, (sys.prefix, sys.base_prefix, sys.base_exec_prefix)):
         if (prefix / "conda-meta").is_dir():  # a conda environment
             yield prefix
