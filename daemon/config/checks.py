@@ -54,6 +54,12 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
     if len(config.overlay.advertise) > MAX_ADDRESSES:
         message = f"can have at most {MAX_ADDRESSES} addresses"
         problems.append(Problem(source, "overlay.advertise", message))
+    for place, name in enumerate(config.learner.code_variables, 1):
+        # The entry is not quoted, because it may be NAME=SECRET.
+        if not (name.isascii() and name.isidentifier()):
+            message = f"entry {place} is not the name of a variable"
+            hint = 'write each whole name, without a value or a wildcard, as in ["WANDB_MODE"]'
+            problems.append(Problem(source, "learner.code_variables", message, hint))
     if config.data.source and (wrong := check_source(source_of(config.data.source))):
         problems.append(Problem(source, "data.source", wrong))
     problems += check_own(config.data.own, source)  # the owner's settings for reading its table

@@ -197,6 +197,11 @@ class LearnerSettings:
         (), "files and folders that such code may read, besides this peer's data: for data that"
         " your own code loads",
     )  # fmt: skip
+    code_variables: tuple[str, ...] = setting(
+        (),
+        "the names of environment variables that such code gets, besides those for search paths,"
+        " the locale, threads and GPUs. The code can send their values to other members",
+    )
     jobs_from: str = setting(
         "issuer",
         "the lowest role whose jobs this peer accepts: founder, issuer (and the founder) or member"

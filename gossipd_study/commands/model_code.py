@@ -107,7 +107,7 @@ def _reach(arguments: Arguments, base: str) -> Reach:
     records = Path(file_and_selector(arguments.records)[0])
     named = [arguments.file, records, *map(Path, filter(None, (base, *config.learner.code_reads)))]
     read = tuple(str(path.expanduser().absolute()) for path in named)
-    return Reach(read=read, secrets=config.secrets)
+    return Reach(read=read, secrets=config.secrets, variables=config.learner.code_variables)
 
 
 def _approve(file: str, text: str, reach: Reach, arguments: Arguments) -> None:

@@ -34,7 +34,7 @@ from pathlib import Path
 from gossipd.cores import thread_variables
 from gossipd.launch import module_command
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
-from learner.sandbox import landlock, readable, seccomp
+from learner.sandbox import landlock, readable, seccomp, variables
 from learner.sandbox.landlock import version as _landlock_level
 
 HAS_SANDBOX = sys.platform == "linux"
@@ -44,28 +44,6 @@ DEVICES = ("null", "zero", "full", "random", "urandom", "dri", "kfd", "dxg", "nv
 # This folder has one entry for each thread. It must be writable: NVIDIA's driver names its threads
 # by writing to files in it, and does not start otherwise.
 THREADS = "/proc/self/task"
-# The environment variables that a confined program needs, by name or by prefix.
-KEPT_VARIABLES = (
-    "PATH",
-    "PYTHONHOME",
-    "PYTHONNOUSERSITE",
-    "VIRTUAL_ENV",
-    "LD_LIBRARY_PATH",
-    "LANG",
-    "TZ",
-)
-KEPT_PREFIXES = (
-    "LC_",
-    "OMP_",
-    "MKL_",
-    "KMP_",
-    "CUDA_",
-    "NVIDIA_",
-    "HIP_",
-    "ROCR_",
-    "PYTORCH_",
-    "THP_",
-)
 # The results of `not_prevented`. Each continues a sentence about a job's code that the owner reads:
 # "This machine cannot keep it from".
 FILES = "your files"
@@ -87,13 +65,14 @@ class NotConfined(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Reach:
-    """The paths that a confined process may use, besides the system's software."""
+    """What a confined process may use, besides the system's software."""
 
     read: tuple[str, ...] = ()  # files and folders that it may read
     write: tuple[str, ...] = ()  # folders that it may write; the first also has temporary files
     # Folders that stay unreadable, even inside a readable folder. A path inside them is accessible
     # only if `read` or `write` names it.
     secrets: tuple[str, ...] = ()
+    variables: tuple[str, ...] = ()  # names, besides those in `learner.sandbox.variables`
 
 
 def program(module: str, reach: Reach | None = None) -> list[str]:
@@ -107,17 +86,14 @@ def program(module: str, reach: Reach | None = None) -> list[str]:
 def environment(reach: Reach | None = None) -> dict[str, str]:
     """Return the environment variables for a command from `program`.
 
-    A confined program gets only those that it needs, because others may hold secrets. Its home and
+    A confined program gets only the named ones, because others may hold secrets. Its home and
     its temporary folder are the first folder that it may write.
     """
     if reach is None:
         return {**os.environ, **thread_variables()}
     writable_folder = reach.write[0]
-    needed = {
-        k: v for k, v in os.environ.items() if k in KEPT_VARIABLES or k.startswith(KEPT_PREFIXES)
-    }
     return {
-        **needed,
+        **variables.passed_on(reach.variables),
         **thread_variables(),
         "HOME": writable_folder,
         "TMPDIR": writable_folder,
@@ -157,14 +133,16 @@ def with_home(reach: Reach | None) -> Iterator[Reach | None]:
 
 
 def readable_places(reach: Reach, python_path: Iterable[str] | None = None) -> list[str]:
-    """List for the owner what a confined process can read, besides installed software.
-    `python_path` has the entries of its PYTHONPATH, if they are not this process's."""
+    """List for the owner what a confined process can read, besides installed software: paths, and
+    last the variables. `python_path` has the entries of its PYTHONPATH, if they are not this
+    process's."""
     places = [path for path in reach.read if os.path.exists(path)]
     for entry in map(Path, readable.search_path() if python_path is None else python_path):
         limit = "" if readable.is_for_code_alone(entry) else " (Python modules and file names only)"
         if os.path.exists(entry):
             places.append(f"{os.path.abspath(entry)}{limit}")
-    return list(dict.fromkeys(places))
+    names = ", ".join(variables.passed_on(reach.variables)) or "none"
+    return [*dict.fromkeys(places), f"of your environment variables: {names}"]
 
 
 def not_prevented() -> tuple[str, ...]:

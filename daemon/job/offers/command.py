@@ -96,7 +96,12 @@ class OfferedCommand:
         working_folder = code_folder.with_name(f"work-{digest[:FOLDER_DIGITS]}")
         paths += (str(Path(path).expanduser().absolute()) for path in config.learner.code_reads)
         secrets = tuple(map(os.path.abspath, config.secrets))  # the script starts in another folder
-        reach = Reach((*paths, str(code_folder)), (str(working_folder),), secrets)
+        reach = Reach(
+            read=(*paths, str(code_folder)),
+            write=(str(working_folder),),
+            secrets=secrets,
+            variables=(*CACHES, *config.learner.code_variables),
+        )
         return cls(tuple(words), code_folder, working_folder, reach)
 
     def readable_places(self) -> list[str]:
@@ -121,20 +126,15 @@ class OfferedCommand:
     def confined(self, variables: dict[str, str]) -> list[str]:
         """Return the command that closes the sandbox, and then runs `words` in it. The script gets
         these `variables`, which must have the `search_paths`, and of the daemon's only those that
-        it needs."""
+        `reach` allows."""
         assert self.reach is not None
         caches = {
             name: os.environ.get(name) or os.path.expanduser(default)
             for name, default in CACHES.items()
         }
-        environment = {
-            **confinement.environment(self.reach),
-            **caches,
-            "HF_HUB_OFFLINE": "1",
-            **variables,
-        }
+        variables = {**caches, "HF_HUB_OFFLINE": "1", **variables}
         program, *arguments = self.words
-        sandbox = json.dumps({"reach": asdict(self.reach), "environment": environment})
+        sandbox = json.dumps({"reach": asdict(self.reach), "variables": variables})
         return [program, "-P", *python_arguments("learner.sandbox.script"), sandbox, *arguments]
 
 

@@ -50,13 +50,13 @@ def features_folder(config: Config, job: Job) -> Path | None:
 
 
 def reach_to_read(config: Config, job: Job) -> Reach:
-    """Return a `Reach` with the files that the job's code may read."""
+    """Return a `Reach` with the files and variables that the job's code may read."""
     data = path_of(config.data.source or job.data.source)
     models = config.data_dir / "checkpoints"  # a run may continue the model of an earlier run
     base = "" if (pinned := job.base) is None else str(folder_of(config.bases_dir, pinned))
     readable_paths = [data, str(config.datasets), str(models), base, *config.learner.code_reads]
     read = tuple(str(Path(path).expanduser().absolute()) for path in readable_paths if path)
-    return Reach(read=read, secrets=config.secrets)
+    return Reach(read=read, secrets=config.secrets, variables=config.learner.code_variables)
 
 
 @asynccontextmanager
