@@ -14,6 +14,7 @@ Rules kept here:
   reset, because Adam would then take full-sized steps in all weights, without a warm-up;
 - Adam's steps look normal after an extreme gradient, but its large second moments then stop the
   learning for thousands of steps. `cut_moments` repairs them without discarding the update;
+- a tensor of an optimizer is changed in place and never replaced, because a CUDA graph may hold it;
 - after a leg, only the fragment that leaves is measured. The others count with their last values;
 - of a norm that differs between the processes, the largest counts.
 """
@@ -354,9 +355,9 @@ class Recovery:
         else:
             values.zero_()
             # The weight has had no good step, so its state starts anew, and Adam's bias correction
-            # with it. Multiplying by 0 keeps the counter's type, tensor or number.
+            # with it. A counter that is a tensor changes in place.
             if "step" in state.entries:
-                state.entries["step"] = state.entries["step"] * 0
+                state.entries["step"] *= 0
 
     def _moment_limit(self, key: tuple[int, str]) -> float:
         """Return the value to which a tensor of second moments is cut; 0 if no good value is known.

@@ -37,13 +37,13 @@ def without_compiler(monkeypatch):
 class Run:
     """A layer that is large enough to be quantized, after a good turn."""
 
-    def __init__(self, optimizer_path):
+    def __init__(self, optimizer_path, good_steps=20):
         torch.manual_seed(0)
         self.model = nn.Linear(64, 64, bias=False)
         self.optimizer = imported(optimizer_path)(self.model.parameters(), lr=0.001)
         trained = TrainedModel(self.model, Ranks())
         self.recovery = Recovery(trained, Optimizers(self.optimizer), Ranks())
-        self.usual_step = self.train(20)
+        self.usual_step = self.train(good_steps)
         self.attachment = SimpleNamespace(
             segments=SimpleNamespace(model=self.model.weight.detach().clone().numpy().data),
             welcome=SimpleNamespace(exchanges_buffers=False),
@@ -54,6 +54,7 @@ class Run:
     def train(self, steps, scale=1.0):
         """Return by how much the last step has lowered the weights."""
         weight = self.model.weight
+        before = weight.detach()
         for _ in range(steps):
             before = weight.detach().clone()
             weight.grad = scale * torch.linspace(1, 2, 4096).view(64, 64)
@@ -91,6 +92,21 @@ def test_a_model_that_was_set_aside_goes_on_with_the_same_bits(optimizer):
     undisturbed = Run(optimizer)
     undisturbed.train(2)
     assert torch.equal(run.model.weight, undisturbed.model.weight)
+
+
+@pytest.mark.parametrize("good_steps", [0, 3])
+@pytest.mark.parametrize("name", ["AdamW", "NAdam", "Adamax", "RMSprop", "Adagrad", "Adadelta"])
+def test_the_guard_replaces_no_tensor_that_a_cuda_graph_may_hold(name, good_steps):
+    run = Run(f"torch.optim.{name}", good_steps)
+    run.train(2, 1e6)
+    state = run.optimizer.state[run.model.weight]
+    held = dict(state)
+    suspect = run.recovery.set_aside(run.attachment)
+    run.recovery.cut_moments()
+    run.recovery.return_to_good(run.attachment)
+    assert int(held["step"]) == (good_steps + 2 if good_steps else 0)
+    run.recovery.bring_back(run.attachment, suspect)
+    assert [key for key in held if state[key] is not held[key]] == []
 
 
 def test_a_quantized_weight_is_put_back():
