@@ -89,7 +89,7 @@ _MODULES = {
 if "GOSSIPD_WRITES" in os.environ:  # only in the scripts of a trial
     importlib.import_module("gossipd.trial.writes").watch()
 if "GOSSIPD_BROKER" in os.environ:  # only in an offered script's sandbox
-    importlib.import_module("gossipd.confined_loaders").adapt()
+    importlib.import_module("gossipd.confined").adapt_script()
 
 
 def __getattr__(name: str) -> Any:

@@ -24,7 +24,7 @@ from torch import Tensor
 
 from gossipd.private import Secret
 from gossipd.script.processes.process_peers import ALONE
-from learner import lab
+from learner import gpu_libraries, lab
 from learner.data.dataset import load_job
 from learner.errors import LearnerError
 from learner.gpu_cost import describe_cost
@@ -66,11 +66,12 @@ def answer(question: TryGpu) -> Checked:
         raise LearnerError("model", f"PyTorch {torch.__version__} finds no GPU that works; {CHECK}")
     os.environ.pop(ALONE, None)  # with it, the trials' scripts would never attach
     trials: dict[str, Callable[[torch.device], str]]
-    if question.is_brief:
+    if question.is_confined:
         # A job's own code runs in a sandbox, so `gossipd gpu` asks a second time in a sandboxed
         # process. One job is enough to show that the GPU also works there.
         lines = []
         trials = {"confined code": partial(_in_laboratory, JOBS["convolutions"])}
+        trials |= {f"confined {name}": trial for name, trial in gpu_libraries.TRIALS.items()}
     else:
         lines = _machine(device)
         trials = {"script with autocast and --compare": _script}
@@ -85,6 +86,8 @@ def answer(question: TryGpu) -> Checked:
     for name, trial in trials.items():
         try:
             lines += f"ok      {name}: {trial(device)}".splitlines()
+        except gpu_libraries.KnownLimit as limit:
+            lines.append(f"limit   {name}: {limit}")
         except Exception as error:  # any driver or kernel may fail
             works = False
             frames = traceback.extract_tb(error.__traceback__)[-4:]

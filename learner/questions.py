@@ -178,4 +178,4 @@ class TryGpu(Question[Checked]):
     answered_by = "learner.gpu_trial:answer"
 
     device: str  # as in the setting `learner.device`
-    is_brief: bool = False  # if true, try only one job
+    is_confined: bool = False  # if true, try only one job, and what libraries do in the sandbox

@@ -12,6 +12,10 @@ from typing import Any
 from cli.arguments import described
 
 WITHOUT_GPU = 'To train without the GPU, set learner.device = "cpu". A script chooses its device.'
+ONLY_CONFINED = (
+    "Built-in models and your own scripts can use the GPU. Offered scripts and code that a job"
+    " brings cannot do what has failed above."
+)
 
 
 def add_commands(commands: Any) -> None:
@@ -54,11 +58,14 @@ def _test_gpu(arguments: argparse.Namespace) -> int:
         confined = Checked(True, ["Confined code was not tried: this system cannot confine it."])
     else:
         try:  # `reach` turns the sandbox on
-            confined = programs.ask(TryGpu(arguments.device, is_brief=True), reach=Reach())
+            confined = programs.ask(TryGpu(arguments.device, is_confined=True), reach=Reach())
         except (programs.ProgramFailed, OSError) as error:
             confined = Checked(False, [f"FAILED  confined code: {error}"])
     print(*confined.lines, sep="\n")
     works = report.fits and confined.fits
-    print("All trials passed." if works else WITHOUT_GPU)
+    if not report.fits:
+        print(WITHOUT_GPU)
+    else:
+        print("No trial has failed." if works else ONLY_CONFINED)
     print("Please send this report to gossipd's developers. None of your data were read.")
     return 0 if works else 1

@@ -24,6 +24,10 @@ LATER_RUNS = (
     "Later experiments run this same text with other values in gossipd.config, unasked unless you"
     " have set learner.approve = always. Any other text waits for you again."
 )
+SANDBOX_LIMITS = (
+    "In the sandbox, torch.distributed does not work, a DataLoader gets no workers, and further"
+    " processes that the script starts may be unable to use the GPU."
+)
 THROUGH_DAEMON = "From gossipd it gets this job's settings, status and models, and no other rights."
 
 
@@ -74,8 +78,10 @@ def _changes(old: str, new: str) -> list[str]:
 
 
 def how_it_runs(script: OfferedScript) -> list[str]:
-    """Return the sentences on an offer's command and packages."""
+    """Return the sentences on an offer's command, its packages, and what will not work."""
     lines = [f"It would run as: {printable(script['command'])}"]
     if packages := ", ".join(script["packages"]):
         lines.append(f"It imports {printable(packages)}. gossipd installs nothing.")
+    if script["writes"]:
+        lines.append(SANDBOX_LIMITS)
     return lines

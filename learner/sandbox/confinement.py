@@ -10,6 +10,7 @@ check. Both limits hold for all threads and processes that the process starts, a
 Rules kept here:
 - the process has only one thread when it is confined, because other threads would stay free;
 - every version of Landlock gives the same protection, because the filter adds what a version lacks;
+- a library that needs a further right is adapted (`gossipd.confined`), and the right is not given;
 - `not_prevented` names what this machine cannot prevent, so that the owner knows it before
   approving code;
 - if it names anything, as on Windows, macOS, and Linux without Landlock, the owner must first allow
@@ -31,6 +32,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from gossipd.confined import adapt_libraries
 from gossipd.cores import thread_variables
 from gossipd.launch import module_command
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
@@ -42,7 +44,9 @@ UNCONFINED = "ask-unconfined"  # the value of learner.code that allows code with
 # The devices in /dev that a confined process may use. Those after "urandom" are for GPUs.
 DEVICES = ("null", "zero", "full", "random", "urandom", "dri", "kfd", "dxg", "nvidia*")
 # This folder has one entry for each thread. It must be writable: NVIDIA's driver names its threads
-# by writing to files in it, and does not start otherwise.
+# by writing to files in it, and does not start otherwise. A child process has another such folder,
+# which no rule can name in advance. All of /proc would have to be writable, with the settings of
+# other processes and of the kernel. So the approval says that a child may lack the GPU.
 THREADS = "/proc/self/task"
 # The results of `not_prevented`. Each continues a sentence about a job's code that the owner reads:
 # "This machine cannot keep it from".
@@ -97,6 +101,8 @@ def environment(reach: Reach | None = None) -> dict[str, str]:
         **thread_variables(),
         "HOME": writable_folder,
         "TMPDIR": writable_folder,
+        # The pool of torch.compile's workers needs semaphores, which are files in /dev/shm.
+        "TORCHINDUCTOR_COMPILE_THREADS": "1",
         "PYTHONPATH": os.pathsep.join(readable.search_path()),
         # Packages from `pip install --user` are below the real home, so Python must be told where.
         "PYTHONUSERBASE": site.getuserbase(),
@@ -207,6 +213,7 @@ def confine(reach: Reach, *, is_script: bool = False) -> None:
         landlock.restrict(_rights(reach), landlock_version)
     if has_filters:
         seccomp.restrict(landlock_version, is_script=is_script)
+    adapt_libraries()
 
 
 def _rights(reach: Reach) -> Iterator[tuple[str, int]]:

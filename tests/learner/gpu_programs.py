@@ -9,13 +9,15 @@ import pytest
 import torch
 
 from cli import gossipd
+from gossipd.confined import data_parallel
 from gossipd_study.results.comparison import answers, compared
 from gossipd_study.results.prediction import answered
-from learner import gpu_cost, gpu_trial, lab, programs
+from learner import gpu_cost, gpu_libraries, gpu_trial, lab, programs
 from learner.errors import LearnerError, explaining_gpu_memory
 from learner.lab.conditions import Conditions
 from learner.privacy import budget
 from learner.protocol.messages import Export
+from learner.questions import Checked
 from learner.training.accelerated import Accelerated
 from tests.fake_gpu import NAME
 from tests.learner.gpu_training import PRIVATE, WIDE, job_of
@@ -122,8 +124,34 @@ def script(monkeypatch, tmp_path):
 
 
 @pytest.fixture
-def command(gpu, script, monkeypatch, capsys):
+def without_nccl(monkeypatch):
+    """Adapt PyTorch as in the sandbox, for this test."""
+    comm = torch.nn.parallel.comm
+    monkeypatch.setattr(comm, "broadcast_coalesced", comm.broadcast_coalesced)
+    monkeypatch.setattr(comm.nccl, "is_available", comm.nccl.is_available)
+    data_parallel.adapt()
+
+
+def test_replicas_without_nccl_have_own_tensors_and_give_the_whole_gradient(gpu, without_nccl):
+    model = torch.nn.Sequential(torch.nn.Linear(3, 2), torch.nn.BatchNorm1d(2).eval()).to(NAME)
+    batches = torch.randn(3, 5, 3).to(NAME)
+    replicas = torch.nn.parallel.replicate(model, [torch.device(NAME, 0)] * 3)
+    total = sum(one(batch).square().sum() for one, batch in zip(replicas, batches, strict=True))
+    gradients = torch.autograd.grad(total, [*model.parameters()])
+    whole = torch.autograd.grad(model(batches.flatten(0, 1)).square().sum(), [*model.parameters()])
+    torch.testing.assert_close([one.cpu() for one in gradients], [one.cpu() for one in whole])
+    # As in DataParallel, only the first replica's statistics are the model's.
+    replicas[0][1].running_mean += 1
+    replicas[1][1].running_mean += 2
+    assert model[1].running_mean.tolist() == [1, 1]
+
+
+@pytest.fixture
+def command(gpu, script, without_nccl, monkeypatch, capsys):
     """`gossipd gpu` in this process, with smaller models: its exit code and output."""
+    # This device has no compiler, and a child lacks it. tests/learner/sandbox has these trials.
+    monkeypatch.setattr(torch, "compile", lambda function, **_: function)
+    monkeypatch.setattr(gpu_libraries, "CHILD", "raise OSError('no device')")
     monkeypatch.setattr(programs, "ask", lambda question, reach=None: gpu_trial.answer(question))
     monkeypatch.setitem(gpu_trial.JOBS, "convolutions", {"model": ONE_BY_ONE})
     monkeypatch.setattr(gpu_trial, "LARGE", {"name": "mlp"})
@@ -138,9 +166,26 @@ def test_an_owner_gets_a_report_of_the_gpu(command, monkeypatch):
     code, report = command()
     assert code == 0, report
     assert "fakegpu:0: Fake GPU" in report
-    assert report.count("\nok ") == len(gpu_trial.JOBS) + 6
+    assert report.count("\nok ") == len(gpu_trial.JOBS) + 9
+    assert "ok      confined DataParallel: adds the gradients of fakegpu:0, fakegpu:0" in report
+    assert "limit   confined child process: cannot use the GPU" in report
     assert "a fragment's sync delays the steps by" in report
     assert "--compare: scaffold, compressed to 2 bits" in report
+
+
+def test_a_failure_in_the_sandbox_alone_does_not_advise_against_the_gpu(command, monkeypatch):
+    def without_compiler(function, **_):
+        raise RuntimeError("no C compiler")
+
+    def ask(question, reach=None):
+        return gpu_trial.answer(question) if reach else Checked(True, [])
+
+    monkeypatch.setattr(programs, "ask", ask)
+    monkeypatch.setattr(torch, "compile", without_compiler)
+    code, report = command()
+    assert code == 1
+    assert "FAILED  confined torch.compile: RuntimeError: no C compiler" in report
+    assert "your own scripts can use the GPU" in report
 
 
 def test_the_report_names_wrong_results_and_goes_on(command, script, monkeypatch):
