@@ -31,11 +31,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from cli.launcher.display import Display, open_display
-from cli.launcher.watchdog import Watchdog, open_watchdog
 from gossipd.cores import script_thread_variables
 from gossipd.script.processes.preemption import MARKER, SIGNAL_SPREAD_S
 from gossipd.script_path import script_path_variables
 from gossipd.system import processes
+from gossipd.system.watchdog import Watchdog, open_watchdog
 
 POLL_S = SIGNAL_SPREAD_S / 10  # adds little to the delay of a signal
 # The launcher may get a signal twice: from a batch file that passes it on, and from the scheduler.

@@ -27,7 +27,6 @@ from typing import Any
 
 from cli.arguments import job_of
 from cli.launcher.display import open_display
-from cli.launcher.watchdog import open_watchdog
 from cli.launcher.watching import watching
 from cli.local.daemons import (
     LocalPeer,
@@ -49,6 +48,7 @@ from gossipd.starting import saving_s
 from gossipd.system.files import remove_tree
 from gossipd.system.names import is_name, portable
 from gossipd.system.output import write_or_drop
+from gossipd.system.watchdog import open_watchdog
 from learner.job.byzantine.attacks import parse_attack, why_cannot_act
 from learner.job.defaults import as_submitted
 from learner.job.edges import peer_names

@@ -16,13 +16,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from cli.launcher.watchdog import Watchdog
 from cli.local.daemons import STOP_S, LocalPeer, PeerFailed
 from gossipd.printable import printable
 from gossipd.script.runs.config_values import FRESH, SET
 from gossipd.script_path import script_path_variables
 from gossipd.system import processes
 from gossipd.system.output import print_or_drop
+from gossipd.system.watchdog import Watchdog
 from gossipd.trial.folders import shared_files_note
 from gossipd.trial.writes import WRITES, WRITES_LOG
 

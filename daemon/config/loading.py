@@ -146,7 +146,7 @@ def read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[st
         "GOSSIPD_CONFIG", "GOSSIPD_URL", "GOSSIPD_TOKEN_FILE", "GOSSIPD_CA_FILE", "GOSSIPD_TIMEOUT",
         "GOSSIPD_JOB", "GOSSIPD_ALONE", "GOSSIPD_FIGURES", "GOSSIPD_SUPERVISED", "GOSSIPD_BASES",
         "GOSSIPD_SET", "GOSSIPD_FRESH", "GOSSIPD_CONFIG_OF_PARENT", "GOSSIPD_PREEMPTION_FILE",
-        "GOSSIPD_RUNS_FILE",
+        "GOSSIPD_RUNS_FILE", "GOSSIPD_SCRIPT_MARK", "GOSSIPD_QUEUED", "GOSSIPD_START",
     }  # fmt: skip
     table: dict[str, Any] = {}
     for name, text in environ.items():

@@ -1,16 +1,19 @@
 """Runs a training script as a child of the daemon, with its output in a log.
 
-The script gets a process tree of its own, so that all of its processes end with it.
+The script gets a process tree of its own, so that all of its processes end with it. If it must also
+end with a killed daemon, Linux kills that tree, which no script can prevent. A watchdog finds the
+processes outside the tree, such as torchrun's workers, and serves on macOS.
 """
 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import logging
 import os
+import secrets
 import subprocess
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
@@ -22,14 +25,16 @@ from gossipd.cores import script_thread_variables
 from gossipd.script_path import script_path_variables
 from gossipd.system.files import is_disk_full, replace
 from gossipd.system.processes import Kind, ProcessTree, open_log, popen_arguments
+from gossipd.system.watchdog import open_watchdog
 
 log = logging.getLogger("gossipd.train")
 
+MARK = "GOSSIPD_SCRIPT_MARK"  # the variable by which the watchdog finds a script's processes
 TERMINATE_S = 5.0  # how long a script may take to end after SIGTERM
 COMMAND_NOT_FOUND = 127  # the exit code that a shell gives a command that cannot be started
 
 
-@dataclass(frozen=True, slots=True)
+@dataclasses.dataclass(frozen=True, slots=True)
 class Launch:
     """How a script is started."""
 
@@ -59,6 +64,17 @@ def script_variables(config: Config, command: Sequence[str]) -> dict[str, str]:
 @contextlib.asynccontextmanager
 async def open_script(launch: Launch, log_file: Path) -> AsyncIterator[trio.Process]:
     """Start a script, and end it with the block. Raises OSError or ValueError at the start."""
+    with contextlib.ExitStack() as stack:
+        if launch.ends_with_daemon:
+            mark = secrets.token_hex(8)
+            stack.enter_context(open_watchdog(has_progress_bar=False)).add_variable(MARK, mark)
+            launch = dataclasses.replace(launch, variables=launch.variables | {MARK: mark})
+        async with _open_tree(launch, log_file) as process:
+            yield process
+
+
+@contextlib.asynccontextmanager
+async def _open_tree(launch: Launch, log_file: Path) -> AsyncIterator[trio.Process]:
     with _new_log(log_file) as output:
         command, options = popen_arguments(
             launch.command,

@@ -1,14 +1,15 @@
-"""A small process that cleans up if the launcher is killed.
+"""A small process that cleans up if the *launcher* of training scripts is killed.
 
-It kills the training scripts, and releases the terminal row that held the progress bar.
+The launcher is `gossipd run`, `gossipd local` or a daemon. The watchdog kills the scripts, and
+releases the terminal row that held the progress bar.
 
 The watchdog runs in its own session, so it survives a SIGKILL to the launcher's process group. It
 reads a pipe from the launcher, and cleans up when that pipe closes. A launcher that ends normally
 kills the watchdog first.
 
 The watchdog finds the scripts' processes by an environment variable that they inherit. Process
-groups would not work: a script shares the launcher's process group, so that it gets Ctrl-C, and
-each worker of torchrun has a group of its own.
+groups would not work: a script may share the launcher's process group, so that it gets Ctrl-C,
+and each worker of torchrun has a group of its own.
 """
 
 from __future__ import annotations
@@ -51,13 +52,13 @@ class Watchdog:
 
 
 @contextlib.contextmanager
-def open_watchdog() -> Iterator[Watchdog]:
+def open_watchdog(*, has_progress_bar: bool = True) -> Iterator[Watchdog]:
     """Start the watchdog, and end it with the block. Raises OSError."""
     process = processes.start(
-        module_command("cli.launcher.watchdog"),
+        module_command("gossipd.system.watchdog"),
         processes.Kind.APART,
         stdin=subprocess.PIPE,
-        stdout=sys.stderr if is_capable(sys.stderr) else subprocess.DEVNULL,
+        stdout=sys.stderr if has_progress_bar and is_capable(sys.stderr) else subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
         bufsize=0,
     )
