@@ -45,6 +45,7 @@ WORDS = {
     "train.allow": "allowed code",
     "model.show": "chose whether members see this site's scores",
     "queue.add": "queued an experiment",
+    "queue.retry": "queued a failed experiment again",
     "queue.cancel": "cancelled a queued experiment",
     "script.expect": "started a script",
     "script.prepare": "chose an experiment's offer or parent",

@@ -1,4 +1,4 @@
-"""The command `gossipctl job queue`, which shows and cancels what `gossipd run --queue` adds."""
+"""The command `gossipctl job queue`, which shows and changes what `gossipd run --queue` adds."""
 
 from __future__ import annotations
 
@@ -22,10 +22,18 @@ RUN_STAYS = "a run that it has begun stays until the next one; to end it now: go
 def add_queue_action(group: Commands) -> None:
     """Declare the command in the group `job`."""
     command = group.add(
-        "queue", "show the experiments that this peer trains in turn, or cancel one", _queue,
-        "gossipctl job queue", "gossipctl job queue --cancel 3",
-    )  # fmt: skip
-    command.add_argument("--cancel", type=int, metavar="ENTRY", help="drop this entry, or end it")
+        "queue",
+        "show the experiments that this peer trains in turn, cancel one, or retry one",
+        _queue,
+        "gossipctl job queue",
+        "gossipctl job queue --cancel 3",
+        "gossipctl job queue --retry 2",
+    )
+    change = command.add_mutually_exclusive_group()
+    change.add_argument("--cancel", type=int, metavar="ENTRY", help="drop this entry, or end it")
+    change.add_argument(
+        "--retry", type=int, metavar="ENTRY", help="queue this failed entry again, as it was"
+    )
 
 
 @also_without_daemon
@@ -33,6 +41,10 @@ def _queue(target: Target, arguments: Arguments) -> None:
     if arguments.cancel is not None:
         entry = call(target, "queue.cancel", {"number": arguments.cancel})
         present(lambda: entry, lambda _: f"cancelled; {RUN_STAYS}", arguments)
+        return
+    if arguments.retry is not None:
+        entry = call(target, "queue.retry", {"number": arguments.retry})
+        present(lambda: entry, lambda _: f"entry {arguments.retry} is queued again", arguments)
         return
     rows = {}
     if not arguments.json:
@@ -55,6 +67,8 @@ def queue_table(rows: dict[str, str], answer: Queue) -> str:
         for entry in entries
     ]
     notes = [f"entry {entry['number']}: {entry['reason']}" for entry in entries if entry["reason"]]
+    if any(entry["state"] == "failed" for entry in entries):
+        notes.append("to queue a failed entry again: gossipctl job queue --retry ENTRY")
     log = Path(entries[0]["log"])
     notes.append(f"output: {log.parents[1] / 'ENTRY' / log.name}")
     return "\n".join([table(["ENTRY", "STATE", "RUNS", "EXPERIMENT"], cells), "", *notes])

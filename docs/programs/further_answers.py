@@ -179,6 +179,11 @@ def _script(call: Recorder, peer: LocalPeer, folder: Path) -> None:
     entry = call(peer, "queue.add", command=[sys.executable, "train.py"], folder=str(folder))
     call(peer, "queue.list")
     call(peer, "queue.cancel", number=entry["number"])
+    (folder / "train.py").write_text("raise SystemExit(1)")
+    entry = peer.call("queue.add", command=[sys.executable, "train.py"], folder=str(folder))
+    _wait(lambda: peer.call("queue.list")["entries"][-1]["state"] == "failed", "the failure")
+    call(peer, "queue.retry", number=entry["number"])
+    peer.call("queue.cancel", number=entry["number"])
 
 
 def _script_error(call: Recorder, leader: LocalPeer, folder: Path) -> None:

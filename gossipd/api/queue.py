@@ -8,7 +8,7 @@ from gossipd.api.scripts import RunStart
 class QueueEntry(TypedDict):
     """An experiment in the queue."""
 
-    number: Annotated[int, "by which queue.cancel names it"]
+    number: Annotated[int, "by which queue.cancel and queue.retry name it"]
     state: Annotated[str, "waiting, running, finished, failed or cancelled"]
     reason: Annotated[str, "why it has failed, or what keeps it or its run waiting; or ''"]
     command: Annotated[list[str], "for a caller with a token, only the script's file"]
@@ -21,4 +21,4 @@ class QueueEntry(TypedDict):
 class Queue(TypedDict):
     """The open entries, after those that have ended last."""
 
-    entries: Annotated[list[QueueEntry], "the oldest first"]
+    entries: Annotated[list[QueueEntry], "in the order in which they were queued"]

@@ -2,15 +2,19 @@
 
 import http.client
 import json
+import subprocess
 import sys
 from contextlib import closing
 from urllib.parse import urlsplit
 
+import psutil
 import pytest
 
 from daemon.job.posting.attachments import MAX_KEPT
 from gossipd.client import REFUSED, USAGE, ControlError
 from tests.system.desk import LIMIT_S
+from tests.system.test_offers import has_ended
+from tests.system.test_training import fill
 from tests.system.waiting import wait_until
 
 pytestmark = pytest.mark.posix
@@ -62,6 +66,99 @@ def test_an_interrupted_entry_continues_its_run(desk, interruption):
     assert runs == {1: (0.125, 4), 2: (0.25, 4)}
 
 
+def test_a_failed_entry_is_queued_again_with_its_code_values_and_offer(desk):
+    alice = desk.peers["alice"]
+    desk.submit(training=ALONE)
+    (desk.folder / "alice" / "fail").touch()
+    desk.run("--queue", "--offer", "--set", "fail_in=2", "--set", "lr=0.25")
+    desk.run("--queue", "--set", "fail_in=9")
+    assert desk.until_queue_ends() == ["failed", "finished"]
+    assert "--retry ENTRY" in desk.ctl("alice", "job", "queue")
+    assert "no entry 2 has failed" in desk.ctl(
+        "alice", "job", "queue", "--retry", "2", code=REFUSED
+    )
+
+    offer = alice.data_dir / "columns" / f"{desk.queue()[0]['start']['offer']}.json"
+    offer.unlink()
+    desk.edit("alice", "train.py", '+= config["lr"]', '+= 2 * config["lr"]')
+    (desk.folder / "alice" / "fail").unlink()
+    assert "entry 1 is queued again" in desk.ctl("alice", "job", "queue", "--retry", "1")
+    assert desk.until_queue_ends() == ["finished", "finished"]
+    assert [entry["number"] for entry in desk.queue()] == [2, 1]
+    assert {run["config"]["lr"]: run["metrics"]["w"] for run in desk.runs().values()} == {
+        0.25: 10.0,
+        0.125: 5.0,
+    }
+    assert offer.exists()
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    (disk := tmp_path / "small").mkdir()
+    command = ["mount", "-t", "tmpfs", "-o", "size=32m", "tmpfs", disk]
+    if (mounted := subprocess.run(command, capture_output=True, text=True)).returncode:
+        pytest.skip(f"no tmpfs can be mounted here: {mounted.stderr.strip()}")
+    yield disk
+    subprocess.run(["umount", "--lazy", disk], check=True)
+
+
+def test_a_script_that_meets_a_full_disk_waits_with_the_later_entries(desk, small_disk):
+    alice = desk.peers["alice"]
+    home = desk.folder / "alice"
+    saves = """\
+    while peer.round == 2 and not os.path.exists("filler"):
+        if os.path.exists(f"{__file__}.has_room"):
+            break
+        time.sleep(0.05)
+    with open(f"checkpoint-{os.getpid()}-{peer.round}", "w") as file:
+        file.write("weights")
+    peer.step("""
+    desk.edit("alice", "train.py", "    peer.step(", saves)
+    desk.submit(training=ALONE)
+    command = [sys.executable, str(home / "train.py"), "--data", str(home / "data.txt")]
+    for lr in (0.25, 0.5):
+        alice.call("queue.add", command=command, folder=str(small_disk), values={"lr": lr})
+    desk.until_round(1)
+    fill(small_disk / "filling")
+    (small_disk / "filling").rename(small_disk / "filler")
+    wait_until(lambda: desk.queue()[0]["state"] != "running", LIMIT_S, "the script's end")
+    wait_until(lambda: desk.queue()[0]["reason"], LIMIT_S, "the reason")
+    assert f"entry 1: the disk of {small_disk} is full" in desk.ctl("alice", "job", "queue")
+    assert [entry["state"] for entry in desk.queue()] == ["waiting", "waiting"]
+
+    (home / "train.py.has_room").touch()
+    (small_disk / "filler").unlink()
+    assert desk.until_queue_ends() == ["finished", "finished"]
+    assert [run["metrics"]["w"] for run in desk.runs().values()] in ([10.0, 20.0], [20.0, 10.0])
+    assert len(alice.events("queue.started")) == 3
+
+
+@pytest.mark.gate
+def test_a_script_and_its_workers_end_with_a_daemon_that_is_killed(desk):
+    # As torchrun's workers, this one has a session of its own.
+    starts_worker = """\
+import subprocess
+worker = subprocess.Popen(["sleep", "300"], start_new_session=True)
+with open("writing", "w") as file:
+    file.write(f"{os.getpid()} {worker.pid}")
+os.rename("writing", "pids")
+time.sleep(300)
+"""
+    desk.edit("alice", "train.py", "import gossipd\n", f"import gossipd\n{starts_worker}")
+    desk.submit(training=ALONE)
+    desk.run("--queue")
+    file = desk.folder / "alice" / "pids"
+    wait_until(file.exists, LIMIT_S, "the worker")
+    pids = [*map(int, file.read_text().split())]
+    try:
+        desk.peers["alice"].process.kill()
+        wait_until(lambda: all(map(has_ended, pids)), 20, "the end of the script's processes")
+    finally:
+        for pid in pids:
+            if not has_ended(pid):
+                psutil.Process(pid).kill()
+
+
 def test_only_the_leader_queues_and_only_a_script(desk):
     desk.give_script("bob")
     bob = desk.start("bob")
@@ -92,7 +189,7 @@ def test_no_token_starts_a_program_offers_a_file_or_reads_a_command(desk):
     folder = desk.folder / "alice"
     entry = {"command": [sys.executable, "train.py", "--password=Ann"], "folder": str(folder)}
     offer = with_token("script.prepare", offer=str(folder / "train.py"))
-    for answer in (with_token("queue.add", **entry), offer):
+    for answer in (with_token("queue.add", **entry), with_token("queue.retry", number=1), offer):
         assert answer["error"]["data"]["kind"] == "not_allowed"
     assert desk.queue() == []
     assert not list(alice.data_dir.glob("columns/*"))

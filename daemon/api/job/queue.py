@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any, cast
 
@@ -26,6 +28,7 @@ from learner.job.reading import default_script_job
 
 NO_SCRIPT = "the command must name the script's .py file, as in: gossipd run --queue train.py"
 IS_FULL = f"the queue has {MAX_WAITING} open entries; wait, or cancel some: gossipctl job queue"
+NO_CODE = "entry {} has no copy of its code, which has changed since; use: gossipd run --queue"
 SEE_STATE = "see: gossipctl job queue"
 
 
@@ -55,10 +58,7 @@ async def add(
         raise RpcError(Code.BAD_PATH, NO_SCRIPT)
     if reason := why_no_config(values or {}):
         raise job_invalid(f"the values are not possible: {reason}")
-    if not job.is_trained:
-        raise refused("this peer does not train the job, so it cannot run a script for it")
-    if reason := job.run_finder.why_no_experiments():
-        raise job_invalid(reason)
+    _check_runs_scripts(job)
     code = await read_script(str(script))
     start = await start_of(
         node, job, parent, best=best, evaluates=evaluates, offered=code if offer else None
@@ -77,15 +77,67 @@ async def add(
         start=dict(start),
         is_fresh=fresh,
     )
+    with _queueing(job):
+        job.queue.entries.add(entry, code)
+    return _described(job, entry)
+
+
+@method(
+    "queue.retry",
+    errors=[Code.BAD_PATH, Code.JOB_INVALID, Code.NETWORK_REFUSED, Code.UNKNOWN_RUN],
+    audit=Audit(shows=("number",)),
+)
+async def retry(
+    node: Node, job: LocalJob, /, number: Annotated[int, "from queue.list"]
+) -> QueueEntry:
+    """Queue a failed entry again, with the code and flags that it had. Not with a token."""
+    check_local_caller("start a program")
+    entry = _failed_entry(job, number)
+    _check_runs_scripts(job)
+    script = await trio.to_thread.run_sync(job.queue.entries.script_of, entry)
+    if not await trio.Path(script).is_file():
+        raise refused(NO_CODE.format(number))
+    code = await read_script(str(script))
+    # Its parent may have been deleted since, and the daemon keeps only the offers of open entries.
+    await start_of(
+        node,
+        job,
+        entry.start.get("parent", ""),
+        best=entry.start.get("parent_best", False),
+        evaluates=entry.start.get("evaluates", False),
+        offered=code if entry.start.get("offer") else None,
+    )
+    with _queueing(job):
+        # Find it again: another call may have queued it meanwhile.
+        entry = job.queue.entries.reopen(_failed_entry(job, number), code)
+    return _described(job, entry)
+
+
+def _failed_entry(job: LocalJob, number: int) -> Entry:
+    for entry in job.queue.entries.all:
+        if (entry.number, entry.ending) == (number, "failed"):
+            return entry
+    raise refused(f"no entry {number} has failed; {SEE_STATE}")
+
+
+def _check_runs_scripts(job: LocalJob) -> None:
+    if not job.is_trained:
+        raise refused("this peer does not train the job, so it cannot run a script for it")
+    if reason := job.run_finder.why_no_experiments():
+        raise job_invalid(reason)
+
+
+@contextlib.contextmanager
+def _queueing(job: LocalJob) -> Iterator[None]:
+    """Surround the call that opens an entry, and wake the queue after it. Raises RpcError."""
     if len(job.queue.entries.open) >= MAX_WAITING:
         raise refused(IS_FULL)
     try:
-        job.queue.entries.add(entry, code)
+        yield
     except OSError as error:
         message = f"the script cannot be copied: {error.strerror or error}; check the disk"
         raise RpcError(Code.STORE_FAILED, message) from None
     job.local.touch()
-    return _described(job, entry)
 
 
 def _as_typed(value: Any) -> str | None:

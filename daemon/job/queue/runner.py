@@ -2,8 +2,11 @@
 
 Rules kept here:
 - an entry is finished when its script has ended with exit code 0, and its runs have ended;
-- if its script ends because training or the daemon was stopped, the entry starts again later. The
-  script then continues its run;
+- an entry starts only while nothing at this peer is in its way: a stop or a pause, another script,
+  a full disk, or a change of the queue that could not be stored;
+- if its script fails while something is in its way, or ends with the daemon, the entry starts again
+  later. The script then continues its run;
+- a script ends with the daemon, also with a killed one. So an entry never has two scripts;
 - any other end is a failure, and the next entry begins;
 - a run that stands still because scripts fail, crash or are not offered at other members gives way
   to the next entry, once it has waited GIVE_UP_S longer than it has trained. One that waits for an
@@ -14,6 +17,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import trio
 
@@ -29,12 +33,14 @@ from daemon.job.processes.script_child import (
     script_variables,
 )
 from daemon.job.processes.script_process import SAVE_S
+from daemon.job.queue.disks import why_no_room
 from daemon.job.queue.entries import Ending, Entries, Entry
 from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import REASON
 from daemon.job.state.waiting import saving_s
+from daemon.storage.store import StoreFailed
 from gossipd.script.runs.attached_runs import RUNS_FILE, read_runs, runs_file
 from learner.job import reasons
 
@@ -82,14 +88,13 @@ class QueueRunner:
     async def run(self) -> None:
         """Run each open entry, until cancelled."""
         while not self.is_closing:
-            if not self.entries.open:
+            if self.entries.open:
+                await self._run_if_possible(self.entries.open[0])
+                await trio.sleep(POLL_S)
+            elif self._try_to_save():
+                await trio.sleep(POLL_S)
+            else:
                 await self._local.news()
-                continue
-            is_busy = await self._has_script() or self._expected.has_launcher
-            self.why_waiting = self._why_halted() or (OTHER_SCRIPT if is_busy else "")
-            if not self.why_waiting and self.entries.open:
-                await self._run_entry(self.entries.open[0])
-            await trio.sleep(POLL_S)
 
     def cancel(self, entry: Entry) -> None:
         """Drop an open entry, and end its script if that runs."""
@@ -101,27 +106,48 @@ class QueueRunner:
             while self._expected.has_launcher and self.running is not None:
                 await self._local.news()
 
-    async def _run_entry(self, entry: Entry) -> None:
+    async def _run_if_possible(self, entry: Entry) -> None:
+        self.why_waiting = await self._obstacle(entry)
+        if self.why_waiting or entry.ending is not None:  # it may have been cancelled meanwhile
+            return
         if entry.is_fresh and entry.fresh_after is None:
             entry.fresh_after = 0 if self._board.posted is None else self._board.posted.version
-            self._local.remember(self.entries.as_stored())
+        self.why_waiting = self._try_to_save()
+        if not self.why_waiting:
+            await self._run_entry(entry)
+
+    async def _obstacle(self, entry: Entry) -> str:
+        """Say what keeps this peer from running an entry now, or return ''."""
+        folders = (self._config.data_dir, Path(entry.folder))
+        no_room = await trio.to_thread.run_sync(why_no_room, *folders)
+        is_busy = await self._has_script() or self._expected.has_launcher
+        return no_room or self._why_halted() or (OTHER_SCRIPT if is_busy else "")
+
+    def _try_to_save(self) -> str:
+        """Store the queue. Returns why that has failed, or ''."""
+        try:
+            self.entries.save()
+        except StoreFailed as error:
+            return f"{error}; the queue goes on once {self._config.data_dir} can be written"
+        return ""
+
+    async def _run_entry(self, entry: Entry) -> None:
         self.running = entry
         self._was_halted = False
         self._scope = trio.CancelScope()
         try:
             with self._scope:
                 failure = await self._run_script(entry) or await self._why_unfinished(entry)
-                is_excused = bool(failure) and await self._was_hindered()
+                is_excused = bool(failure) and await self._was_hindered(entry)
                 if not (is_excused or self.is_closing or self._why_halted()):
                     self._end(entry, "failed" if failure else "finished", failure)
         finally:
             self.running = None
 
-    async def _was_hindered(self) -> bool:
-        """Whether a script has failed through no fault of its own. After the daemon was killed, the
-        entry's earlier process may have attached again, and taken its place."""
+    async def _was_hindered(self, entry: Entry) -> bool:
+        """Whether a script has failed through no fault of its own."""
         await trio.sleep(POLL_S)  # until the learner has noticed the script's end
-        return self._was_halted or await self._has_script()
+        return self._was_halted or bool(await self._obstacle(entry))
 
     async def _run_script(self, entry: Entry) -> str:
         """Run an entry's script. Returns why it has failed, or ''."""
@@ -132,7 +158,8 @@ class QueueRunner:
             stack.enter_context(self._expected.running())
             runs = stack.enter_context(runs_file(self._config.control_socket))
             stack.callback(lambda: self._add_runs(entry, read_runs(runs)))
-            launch = Launch(command, entry.folder, variables | {RUNS_FILE: str(runs)})
+            variables[RUNS_FILE] = str(runs)
+            launch = Launch(command, entry.folder, variables, ends_with_daemon=True)
             try:
                 process = await stack.enter_async_context(open_script(launch, log))
             except (OSError, ValueError) as error:
@@ -148,7 +175,7 @@ class QueueRunner:
 
     def _add_runs(self, entry: Entry, runs: set[str]) -> None:
         entry.runs += sorted(runs - set(entry.runs), key=lambda run: (len(run), run))
-        self._local.remember(self.entries.as_stored())
+        self._try_to_save()
 
     async def _why_unfinished(self, entry: Entry) -> str:
         """Wait for the end of the last run of a script that has ended. Returns '' if that comes."""
@@ -194,7 +221,7 @@ class QueueRunner:
         if entry is self.running:
             self._scope.cancel()
         self.entries.end(entry, ending, reason)
-        self._local.remember(self.entries.as_stored())
+        self._try_to_save()  # otherwise `run` tries again
         self._local.report(
             "queue.ended", {"number": entry.number, "state": ending, "reason": reason}
         )

@@ -1,12 +1,15 @@
 """What a queue stores, and when its entry gives way."""
 
+import errno
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from daemon.job.life import State
-from daemon.job.queue import entries, runner
+from daemon.job.queue import disks, entries, runner
+from daemon.storage.store import StoreFailed
 from gossipd.script.runs.code import ScriptCode
 from learner.job import reasons
 
@@ -19,7 +22,11 @@ FORMAT_1 = (
 
 
 class Store(dict):
+    is_full = False
+
     def put(self, values, *, durable=False):
+        if self.is_full:
+            raise StoreFailed("no space left")
         self.update(values)
 
 
@@ -27,6 +34,10 @@ def add(queue):
     entry = entries.Entry(command=["python", "train.py"], folder="/nowhere", script="train.py")
     queue.add(entry, CODE)
     return entry
+
+
+def with_code(folder):
+    return sorted(path.parents[1].name for path in folder.glob("queue/*/code/train.py"))
 
 
 def test_the_first_format_keeps_its_meaning(tmp_path):
@@ -46,10 +57,62 @@ def test_only_the_last_ended_entries_stay_with_their_folders(tmp_path, monkeypat
     first, second, third = add(queue), add(queue), add(queue)
     queue.end(first, "finished")
     queue.end(second, "failed")
+    queue.save()
     assert queue.all == [second, third]
-    files = [path.relative_to(tmp_path).as_posix() for path in tmp_path.rglob("*.py")]
-    assert files == ["queue/3/code/train.py"]
+    assert with_code(tmp_path) == ["2", "3"]
     assert not (tmp_path / "queue" / "1").exists()
+
+
+def test_an_entry_keeps_its_code_until_its_end_is_stored(tmp_path):
+    store = Store()
+    queue = entries.Entries(store, tmp_path)
+    queue.end(add(queue), "finished")
+    store.is_full = True
+    with pytest.raises(StoreFailed):
+        queue.save()
+    assert len(entries.Entries(store, tmp_path).open) == 1
+    assert with_code(tmp_path) == ["1"]
+    store.is_full = False
+    queue.save()
+    assert (entries.Entries(store, tmp_path).open, with_code(tmp_path)) == ([], [])
+
+
+def test_a_failed_entry_is_queued_last_and_gets_a_copy_if_it_has_none(tmp_path):
+    store = Store(queue=FORMAT_1.replace('null,"reason":""', '"failed","reason":"exit code 1"'))
+    queue = entries.Entries(store, tmp_path)
+    (failed,) = queue.all
+    add(queue)
+    store.is_full = True
+    with pytest.raises(StoreFailed):
+        queue.reopen(failed, CODE)
+    assert [entry.ending for entry in queue.all] == ["failed", None]
+    store.is_full = False
+    queue.reopen(failed, CODE)
+    waiting, again = entries.Entries(store, tmp_path).open
+    assert (waiting.number, again.number, again.reason) == (8, 7, "")
+    assert again.variables() == failed.variables()
+    assert with_code(tmp_path) == ["7", "8"]
+
+
+@pytest.mark.parametrize(
+    ("error", "total_mb", "free_mb", "is_full"),
+    [
+        (None, 1000, 100, False),
+        (None, 1000, 1, True),
+        (None, 0, 0, False),
+        (errno.EDQUOT, 1000, 100, True),
+        (errno.EROFS, 1000, 0, False),
+    ],
+)
+def test_a_disk_is_full_if_room_would_help(
+    tmp_path, monkeypatch, error, total_mb, free_mb, is_full
+):
+    usage = SimpleNamespace(total=total_mb * 10**6, free=free_mb * 10**6)
+    monkeypatch.setattr(disks.shutil, "disk_usage", lambda folder: usage)
+    if error:
+        monkeypatch.setattr(disks.tempfile, "TemporaryFile", Mock(side_effect=OSError(error, "")))
+    reason = disks.why_no_room(tmp_path, tmp_path)
+    assert reason.startswith(f"the disk of {tmp_path} is full") if is_full else not reason
 
 
 def runner_beside_bob(folder, code, *, has_attached=False):
@@ -59,7 +122,6 @@ def runner_beside_bob(folder, code, *, has_attached=False):
     progress = SimpleNamespace(state=State.WAITING, run="1-a")
     local = SimpleNamespace(
         store=store,
-        remember=store.put,
         report=lambda kind, data: None,
         names_of=", ".join,
         progress=progress,
