@@ -23,9 +23,10 @@ from torch import Tensor, nn
 
 from gossipd.inputs import columns as rules
 from gossipd.inputs.metadata_keys import CHECKPOINT, METADATA
+from gossipd.inputs.negatives import row_with_minus
 from gossipd.inputs.networks import BUILT_IN, built_in, count_weights, of_torchvision
 from gossipd.inputs.pictures import PictureDamaged, pixels
-from gossipd.inputs.preparation import NEWEST, UNNAMED
+from gossipd.inputs.preparation import NEWEST, SIGNED, UNNAMED
 from gossipd.inputs.rows import is_frame, rows_of
 from gossipd.inputs.site_intercepts import TENSOR, at_site, with_intercepts
 from gossipd.inputs.value_labels import class_named, without_labels
@@ -208,7 +209,10 @@ class Model:
             raise ValueError(
                 "the model needs a row: a dictionary of column names and values, or pandas' rows"
             )
-        return [without_labels(columns, row) for row in rows]
+        unlabelled = [without_labels(columns, row) for row in rows]
+        if self.preparation < SIGNED:
+            return [*unlabelled]
+        return [row_with_minus(columns, row) for row in unlabelled]
 
     def _encoded_texts(
         self, columns: rules.Columns, rows: Sequence[Mapping[str, Any]]

@@ -15,6 +15,7 @@ REDUCED = 5
 SPACED = 6
 SUBHEADINGS = 7
 CHECKED = 8
+SIGNED = 9
 VERSIONS = {
     AS_STORED: "only uint8 is divided by 255, and axes and pictures are taken as they are stored",
     AS_SEEN: "images of whole numbers are divided by 255, channels are moved to the front, and"
@@ -26,6 +27,7 @@ VERSIONS = {
     SPACED: "as 5, and a table's numbers may have any kind of space between their thousands",
     SUBHEADINGS: "as 6, and further lines of headings below a table's column names are left out",
     CHECKED: "as 7, and a workbook's 55 % is 55; a table with misread rows is refused",
+    SIGNED: "as 8, and a table's negative numbers may be written as (1.2), 1.2- or with a dash",
 }
 # The most tokens that version 4 reads of a text, piece by piece ("in windows"): about 6,000 English
 # words.

@@ -10,6 +10,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from gossipd.inputs.columns import one_line
+from gossipd.inputs.negatives import with_minus
+from gossipd.inputs.preparation import SIGNED
 from gossipd.messages import Message
 from gossipd.tasks.withholding import MIN_RECORDS
 from gossipd_study.drafts.column_draft import Draft, left_out
@@ -55,6 +57,8 @@ def draft(
 
     drafts = []
     for heading, cells in table.named_columns().items():
+        if chosen.get(heading) == "number" and cells.texts and table.preparation >= SIGNED:
+            cells = cells.with_texts(with_minus)  # the reader leaves (3) if it may be a label
         if heading in table.unclear:
             # The file's reader has a question about it, such as whether 1.234 is a thousand.
             drafted = Draft(Column("left out"), table.unclear[heading], quotes_cell=True)

@@ -28,7 +28,8 @@ from functools import partial
 import numpy
 
 from gossipd.inputs import columns as rules
-from gossipd.inputs.preparation import SPACED
+from gossipd.inputs.negatives import with_minus
+from gossipd.inputs.preparation import SIGNED, SPACED
 from gossipd.inputs.units import BRACKETS, remark_in
 from gossipd.inputs.words import bucket
 from gossipd.messages import NO_MESSAGE, Message, Remedy
@@ -457,6 +458,8 @@ class Conversion:
         if cells.numbers is not None:
             values = numpy.where(empty, numpy.nan, cells.numbers) if empty.any() else cells.numbers
         else:
+            if self.table.preparation >= SIGNED:  # the reader leaves (3) if it may be a label
+                cells = cells.with_texts(with_minus)
             values = cells.converted(lambda text: _number(text, column.unit, heading_unit))
             values = self._with_spaced_numbers(cells, values, empty, heading_unit)
             if (odd := numpy.isnan(values) & ~empty).any():

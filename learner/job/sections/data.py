@@ -122,6 +122,7 @@ class Data:
         minimum=0,
         maximum=preparations.NEWEST,
         since=18,
+        values_since={preparations.SIGNED: 27},
     )
 
     @property

@@ -295,4 +295,4 @@ def test_init_and_training_stop_at_a_second_unit_until_it_is_answered(table, tmp
     assert main(init) != 0
     assert not (tmp_path / "job" / "job.toml").exists()
     assert main([*init, "--recode", "glucose_unit:mmol/L=18 x mg/dL"]) == 0
-    assert "preparation = 8" in (tmp_path / "job" / "job.toml").read_text()
+    assert "preparation = 9" in (tmp_path / "job" / "job.toml").read_text()

@@ -170,7 +170,7 @@ def test_files_that_cannot_be_read_are_left_out_unless_a_base_is_named(ending, w
     ("edit", "why"),
     [
         (('trained = "head"', 'trained = "all"'), "stays frozen"),
-        (("preparation = 8", "preparation = 3"), "must be 4"),
+        (("preparation = 9", "preparation = 3"), "must be 4"),
         (("image_white = 0", "image_window = [40]"), "a centre and a width"),
     ],
 )

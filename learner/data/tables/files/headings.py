@@ -19,9 +19,10 @@ from dataclasses import dataclass
 
 from gossipd.inputs.columns import NUMBER, is_missing, number
 from gossipd.inputs.missing_words import is_missing_word
-from gossipd.inputs.preparation import SPACED, SUBHEADINGS, WHOLE
+from gossipd.inputs.preparation import SIGNED, SPACED, SUBHEADINGS, WHOLE
 from gossipd.messages import Message
 from learner.data.tables.files import second_headers
+from learner.data.tables.files.negatives import signed_rows
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
     LeftOutNote,
@@ -60,6 +61,8 @@ class Start:
 
 def find_start(rows: Sequence[Row], preparation: int) -> Start:
     """Find the column names and the first record among rows that are not empty. Raises Unclear."""
+    if preparation >= SIGNED:
+        rows = signed_rows(rows)
     # Measure the preamble with the rules from before SUBHEADINGS. The newer ones could take a title
     # for the header, and the real header for its subheading.
     preamble_length = _preamble_length(rows, min(preparation, SPACED))

@@ -7,7 +7,8 @@ Rules kept here:
 - the contents of a file tell what it is, not its name;
 - a cell whose file says that it is a number or a date (`Contents.typed`) is just that;
 - other cells are rewritten in *standard form*, with decimal points and dates as 2024-03-21
-  (`notation`). If a column can be read in two ways, only that column is unusable (`unclear`);
+  (`notation`, `negatives`). If a column can be read in two ways, only that column is unusable
+  (`unclear`);
 - a table beyond the limits in `sizes` is refused before it is read;
 - empty rows, a row with sums below the table, and repeated lines of names are left out, with a
   note that names their lines. A line of names that differs from the header stays, with a note
@@ -27,7 +28,7 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.columns import NONE, is_missing
-from gossipd.inputs.preparation import CHECKED, NEWEST, SPACED
+from gossipd.inputs.preparation import CHECKED, NEWEST, SIGNED, SPACED
 from gossipd.messages import Message
 from learner.data.disk import limited
 from learner.data.tables.files import (
@@ -52,6 +53,7 @@ from learner.data.tables.files.cells import (
     number_text,
 )
 from learner.data.tables.files.codebook import Codebook
+from learner.data.tables.files.negatives import signed_column
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
     LeftOutNote,
@@ -287,7 +289,10 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
                 rewritten = rewritten.with_texts(as_plain_number)
         # Keep a way to get the cells as the file has them.
         read_original = column.read_again or partial(joined, column, typed)
-        columns[name] = replace(joined(rewritten, typed), read_again=read_original)
+        rewritten = joined(rewritten, typed)
+        if preparation >= SIGNED:
+            rewritten = signed_column(name, rewritten, notes)
+        columns[name] = replace(rewritten, read_again=read_original)
     all_rows = numpy.arange(len(next(iter(columns.values()))))
     table = Table(
         columns,
