@@ -16,7 +16,7 @@ import pytest
 import tomlkit
 
 from cli.local.daemons import is_finished, local_peer, wait_until
-from gossipd.inputs.preparation import CHECKED
+from gossipd.inputs.preparation import SIGNED
 from gossipd.launch import module_command
 from tests.releases.answers import comparable
 from tests.releases.programs import LAST, RELEASES, TODAY, source_of, unexplained
@@ -210,7 +210,7 @@ def test_a_page_that_was_left_between_two_steps_makes_the_same_study(released):
     assert state["options"].keys() >= released.page["options"].keys()  # help, in other words
     assert not released.differences(released.page | {"options": {}}, state)
     # The job is drafted at the review, so it is a new one, with today's checks of tables.
-    job = released.job | {"data": released.job["data"] | {"preparation": CHECKED}}
+    job = released.job | {"data": released.job["data"] | {"preparation": SIGNED}}
     assert not released.differences(job, submit_on_the_page(north))
 
 
