@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import trio
@@ -52,6 +53,12 @@ class RoundLog:
         self._is_losing = is_full
         if len(self._waiting) > PENDING_ROUNDS // 2:
             self.hurry()
+
+    async def forget(self, run: str, *, after: int) -> None:
+        """Delete the metrics of later rounds, whose training is lost."""
+        await self.write()
+        with suppress(StoreFailed):  # `Store.tell` reports the failure
+            await self._store.in_thread(self._store.forget_rounds, run, after)
 
     def hurry(self) -> None:
         """End the current pause, so that the queued rounds are written at once."""

@@ -333,6 +333,10 @@ class Store:
         with suppress(StoreFailed):  # the rounds are stored, so the caller must not try again
             self._prune()
 
+    def forget_rounds(self, run: str, after: int) -> None:
+        """Delete the metrics of a run's rounds after the round `after`."""
+        self._db.write(("DELETE FROM rounds WHERE job = ? AND round > ?", [(run, after)]))
+
     def _prune(self) -> bool:
         """Delete the oldest rounds if the database has too little room for more. Returns whether
         there may be more to delete."""

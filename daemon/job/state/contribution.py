@@ -275,6 +275,7 @@ class Contribution:
                 epsilon=tally.epsilon,
             )
             self.tally = tally
+        tally.open_rounds = 0  # their steps are lost, so no later exchange mixes them
         tally.is_taken = True
         tally.is_replaced = False
         tally.has_received = True

@@ -143,6 +143,7 @@ class Loop:
         self._links_until = trio.current_time() + FIRST_LINK_S if expects_partners else -math.inf
         history = start.history
         # The result of the last round. The merge records it again with new metrics.
+        self._has_trained = False  # since the learner has loaded its model
         self._last_result = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, files, start.folder, job.training.best_by)
         self._owners = owners  # tracks whose scripts have trained this run
@@ -312,6 +313,14 @@ class Loop:
     async def _train_next_round(self) -> None:
         progress = self._local.progress
         round_before = progress.position.round
+        # This peer goes on from its checkpoint, so the rounds that it has stored since are lost.
+        if (
+            not self._has_trained
+            and round_before == self._configured.round
+            and not self._counter.repeats
+        ):
+            await self._local.rounds.forget(self._run, after=round_before)
+        self._has_trained = True
         if (result := await self._round(round_before + 1)) is None:
             return
         # A round that did not count, for lack of partners, has not advanced the round number.
@@ -602,6 +611,7 @@ class Loop:
     async def _merge(self) -> None:
         """Merge the peers' models, and record the last round again with the new metrics."""
         self._final_models.post_merging()  # tells the others that this peer has done its rounds
+        self._local.send_state()  # no message of a sliced exchange has told them the last round
         while training := self._ending.awaited_by_merge():
             await self._wait(
                 self._wait_for_training("the rounds are done here, but not at", training)
