@@ -18,6 +18,7 @@ owner = gossipd.part()[0]
 torch.manual_seed(0)
 model = nn.Sequential(nn.Linear(40, 200), nn.InstanceNorm1d(1, track_running_stats=True))
 model.extend([nn.Tanh(), nn.Linear(200, 3)])
+model[0].bias.data += 20  # 0.9.0 drops what a buffer gathers if its sign changes
 optimizer = torch.optim.SGD(model.parameters(), 0.5, momentum=0.5)
 peer = gossipd.attach(model, optimizer, evaluate=lambda: {"loss": 1.0})
 random = torch.Generator().manual_seed(owner)
