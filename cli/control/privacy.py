@@ -48,45 +48,10 @@ UNCOUNTED = {
     "script": "the steps of a training script without gossipd.private.attach",
     "import": "what an imported model had learnt before",
 }
-# Explains the kind "model" in the column WHAT of `gossipctl privacy sent`.
 MAX_SENT = 10_000  # the most entries that the daemon returns
-WHAT = (
-    "A model is the weights at the moment of a member's request: they may have the steps of a round"
-    "\nthat is not mixed yet. gossipd manual privacy explains the other kinds."
-)
 WITHOUT_GRADIENTS = (
     "The attack uses the models only. This job also sends mean gradients, which tell at least\n"
     "as much, so the true figure may be higher."
-)
-# Explains further kinds of messages that `gossipctl privacy sent` lists.
-KINDS = {
-    "gradient": "the mean gradient of a round's records, if this site computed one; it is a part\n"
-    "of each round, result or share, whose size includes it",
-    "earlier": "the final model of a script's run, for a member that has missed that run",
-    "records": "how many records this site has, not the records themselves",
-    "optimizer": "settings of the script's optimizer: all at the leader, else those that differ",
-    "ballot": "this site's scores and number of validation records, by the script's `best`",
-    "candidate": "a joint model that may be the best one, for a member that lacks it",
-    "error": "why the script has failed, encrypted for the leader",
-    "code": "keyed and blinded hashes of the script's files, and whether they equal the leader's",
-    "untrained": "hashes of the leader's buffers, or the names of those that differ here",
-    "scores": "what the final model of a script's run scores here, after gossipctl sites --show",
-    "statement": "this site's signed account of its part in the run",
-    "terms": "this site's part of a study's totals, masked if there are three or more sites",
-    "total": "a slice of the sum of all sites' terms",
-    "tensor": "a part of what a program here gave to average",
-    "masked tensor": "a masked part of what a program here gave to average",
-    "mean": "the result of an average, or a part of it",
-    "kept mean": "the last result of an average, for a member that has asked for it",
-    "result": "the mean of all sites' changes of a slice of the model, with their mean gradient",
-    "state": "the joint model, its momentum and the mean of all sites' gradients, for a\n"
-    "partner that has lost them",
-    "probe": "zeros, with which a partner has measured the speed of the line",
-    "sketch": "a few numbers that tell whether two models are equal",
-}
-WHAT_IS_SUMMED = (
-    "A share is a masked slice of your update, a slice the sum of all members' shares, and\n"
-    "joint is the model of the last sum."
 )
 WIDTH = 80  # the columns of a wrapped text in the table
 PARAGRAPH_WIDTH = 90
@@ -299,6 +264,8 @@ def _sent(target: Target, arguments: Arguments) -> None:
 
 def sent(answer: SentList) -> str:
     """Format the answer of `gossipctl privacy sent`."""
+    from daemon.job.posting.disclosures import GRADIENT, MEANINGS  # few commands need a job's code
+
     rows = [
         (
             time.strftime("%Y-%m-%d %H:00", time.localtime(row["hour"] * HOUR_S)),
@@ -309,7 +276,7 @@ def sent(answer: SentList) -> str:
             f"{row['first_round']}-{row['last_round']}" if row["run"] else "",
             row["messages"],
             # A gradient's size is included in that of the message that carries it.
-            None if row["what"] == "gradient" else size(row["bytes"]),
+            None if row["what"] == GRADIENT else size(row["bytes"]),
         )
         for row in answer["sent"]
     ]
@@ -323,11 +290,9 @@ def sent(answer: SentList) -> str:
             f"This list has only the newest {MAX_SENT:,} entries. The table `sent` of state.db, in"
             " the data directory, has all."
         )
-    if "model" in kinds:
-        notes.append(WHAT)
-    if kinds & {"share", "joint"}:
-        notes.append(WHAT_IS_SUMMED)
-    notes += [f"{kind}: {meaning}." for kind, meaning in KINDS.items() if kind in kinds]
+    meanings = [f"{kind}: {meaning}." for kind, meaning in MEANINGS.items() if kind in kinds]
+    wrapped = [textwrap.fill(line, PARAGRAPH_WIDTH, subsequent_indent="  ") for line in meanings]
+    notes.append("\n".join(wrapped))
     return "\n\n".join([text, *notes])
 
 

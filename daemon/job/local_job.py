@@ -31,6 +31,7 @@ from daemon.job.posting.attachments import Attachments, DownloadLocks
 from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, JobRejected
 from daemon.job.posting.consent import Intent
+from daemon.job.posting.disclosures import GRADIENT
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.member_watch import MemberWatch
@@ -64,7 +65,6 @@ from daemon.job.training.extension import Extension
 from daemon.job.training.places import Places
 from daemon.job.training.supervisor import Supervisor
 from daemon.job.training.templates import Templates
-from daemon.storage.sent import GRADIENT
 from gossipd.messages import Message, Remedy
 from gossipd.tasks.directions import why_unclear
 from learner.job.defaults import ScriptTraits
@@ -595,9 +595,9 @@ class LocalJob:
         holds_trained_model = want.stream not in ANY_JOB.streams
         if run.run == self.run and holds_trained_model:
             self.provenance.on_model_leaves()  # sends this peer's statement before its model
-        is_joint_model = want.stream == "model" and run.exchange.is_all_or_nothing
+        is_joint_model = want.stream.partition(" ")[0] == "model" and run.exchange.is_all_or_nothing
         self.local.record_blob(peer, run.run, "joint" if is_joint_model else want.stream, blob)
-        # The algorithm SCAFFOLD also sends a mean gradient, which the owner sees as its own entry.
+        # Some algorithms also send a mean gradient, which the owner sees as its own entry.
         if run.has_gradients(want.stream):
             self.local.sent.add(peer, run.run, GRADIENT, round=blob.version, size=0)
         return blob

@@ -1,6 +1,7 @@
 """Logs what has left this machine: which peer was given what, how much of it, and when.
 
-The owner reads this log with `gossipctl privacy sent`.
+The owner reads this log with `gossipctl privacy sent`. `daemon.job.posting.disclosures` declares
+each kind.
 
 Rules kept here:
 - an entry adds up one hour for one peer, run and kind of data, so that weeks of training take only
@@ -25,9 +26,6 @@ from daemon.storage.store import Sent, Store, StoreFailed
 
 WRITE_S = 1.0
 HOUR_S = 3600
-# A message that contains a mean gradient gets a second entry of this kind. Its bytes are counted in
-# the message's own entry.
-GRADIENT = "gradient"
 # Followed by a ticket's id, this stands in place of a peer: the holder of that ticket was shown the
 # job before joining.
 TICKET = "ticket "

@@ -12,48 +12,12 @@ from typing import TYPE_CHECKING
 
 from cli.control.privacy import not_counted
 from cli.tables import size
+from daemon.job.posting.disclosures import GRADIENT, MEANINGS
 from gossipd_study.report.document import Block, Paragraph, Table
 from gossipd_study.report.facts import Facts
 
 if TYPE_CHECKING:
     from gossipd.api.privacy import MeterReading
-
-# What each kind of entry in the log of sent data contains.
-KINDS = {
-    "gradient": "mean gradients, as a part of the messages of rounds",
-    "round": "the model, or its changes, after a round",
-    "terms": "this site's parts of the study's totals (masked if there are three or more sites)",
-    "total": "slices of the study's totals",
-    "changes": "the model's changes, after a round",
-    "slow": "the model, in an exchange over several rounds",
-    "lend": "the model, for a site with an earlier version",
-    "model": "the model at a site's request, also unmixed in the middle of a round",
-    "share": "a masked slice of this site's update, for a sum",
-    "slice": "the sum of all sites' masked slices",
-    "joint": "the joint model of the last sum, at a site's request",
-    "earlier": "the final model of a script's run, for a site that has missed that run",
-    "result": "the mean of all sites' changes of a slice of the model",
-    "state": "the joint model with its momentum, for a site that has lost it",
-    "merge": "the model, for the average at the end",
-    "tensors": "names and shapes of the model's weights",
-    "sketch": "four sums of the model's weights, to compare it at the end",
-    "metrics": "accuracy and training loss",
-    "results": "figures of the joint and the own model, for all members",
-    "scores": "scores of the final model of a script's run, for all members",
-    "figures": "rounded figures of the table's columns, for all members",
-    "end": "the round in which training could end, for all members",
-    "records": "the number of training records, for all members",
-    "statement": "this site's signed part in the run: its rounds and records, for all members",
-    "optimizer": "settings of the script's optimizer, for all members",
-    "ballot": "scores of the candidates for the best model, for all members",
-    "candidate": "a joint model that may be the best one, for a site that lacks it",
-    "error": "why the script has failed, for the leader only",
-    "code": "keyed and blinded hashes of the script's files, for all members",
-    "untrained": "blinded hashes of the script's buffers, or the names of differing ones, for all",
-    "job": "the job, with any figures of its columns",
-    "base": "the job's pretrained model, as the job pins it",
-    "columns": "the job's columns, with their figures",
-}
 
 
 def privacy(facts: Facts) -> list[Block]:
@@ -146,9 +110,9 @@ def sent(facts: Facts) -> list[Block]:
         bytes_by_receiver[entry["name"]] += entry["bytes"]
     kind_rows = [
         (
-            KINDS.get(kind, kind),
+            MEANINGS.get(kind, kind),
             str(messages_by_kind[kind]),
-            "" if kind == "gradient" else size(total),
+            "" if kind == GRADIENT else size(total),
         )
         for kind, total in bytes_by_kind.most_common()
     ]

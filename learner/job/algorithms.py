@@ -11,6 +11,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
+from learner.job.fields import FIELDS, has_gradients
+
 
 @dataclass(frozen=True, slots=True)
 class Traits:
@@ -92,6 +94,12 @@ def traits_of(name: str, stated: Mapping[str, Any]) -> Traits:
         return TRAITS[name]
     known = {field.name for field in fields(Traits)}
     return Traits(**{key: stated[key] for key in known & stated.keys()})
+
+
+def sends_gradients(name: str, stated: Mapping[str, Any]) -> bool:
+    """Whether an algorithm's messages have gradients, or trackers of them. The arguments are as in
+    `traits_of`."""
+    return has_gradients(FIELDS.get(name, ())) or traits_of(name, stated).sends_gradients
 
 
 def settled_revision(name: str, stored: str) -> str:

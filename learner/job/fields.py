@@ -48,6 +48,8 @@ class Field:
     """Set only for a model that contains all of the round's training; None for other fields."""
     why_whole: str = ""
     """Why a message with this field must have all weights; '' if it may leave some out."""
+    is_gradient: bool = False
+    """Whether the values are gradients of the owner's records, or track them."""
 
 
 Fields = tuple[Field, ...]
@@ -61,9 +63,9 @@ def exact(name: str, *, why_whole: str = "") -> Field:
 MODEL = Field("model", Kind.STATE)
 TRAINED_MODEL = replace(MODEL, update=Update.STEPS)
 ROUND_MODEL = Field("model", Kind.ROUND)  # a model whose mean is only one input of the next model
-TRACKER = Field("tracker", Kind.ROUND)
+TRACKER = Field("tracker", Kind.ROUND, is_gradient=True)
 # `scaffold`'s tracker, whether the sender has one, and the logarithm of its norm.
-MEAN_GRADIENT = Field("gradient", Kind.ROUND, "fast int8")
+MEAN_GRADIENT = Field("gradient", Kind.ROUND, "fast int8", is_gradient=True)
 HAS_GRADIENT = exact("has gradient")
 LOG_NORM = exact("log norm")
 # How much training a model has had. Gossip learning mixes by it, and not by the graph's weights.
@@ -86,10 +88,10 @@ FIELDS: dict[str, Fields] = {
     "gt": (ROUND_MODEL, TRACKER),
     "gt-atc": (ROUND_MODEL, TRACKER),
     "gtadam": (ROUND_MODEL, replace(TRACKER, why_whole=_ADAPTIVE)),
-    "gt-nsgdm": (Field("tracker or model", Kind.ROUND, why_whole=_ALTERNATING),),
+    "gt-nsgdm": (replace(TRACKER, name="tracker or model", why_whole=_ALTERNATING),),
     "sgp": (ROUND_MODEL, exact("mass", why_whole="its masses belong to whole models")),
     "gossip-learning": (TRAINED_MODEL, AGE),
-    "gradient-gossip": (Field("gradient", Kind.ROUND),),
+    "gradient-gossip": (Field("gradient", Kind.ROUND, is_gradient=True),),
     "gossip-nesterov": (replace(MODEL, update=Update.OUTER_OPTIMIZER),),
     "noloco": (ROUND_MODEL, Field("update", Kind.ROUND)),
     "scaffold": (TRAINED_MODEL, HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT),
@@ -99,6 +101,11 @@ FIELDS: dict[str, Fields] = {
 def why_whole(fields: Fields) -> str:
     """Say why such a message cannot have fragments or personal layers, or return ''."""
     return next((field.why_whole for field in fields if field.why_whole), "")
+
+
+def has_gradients(fields: Fields) -> bool:
+    """Whether such a message discloses gradients."""
+    return any(field.is_gradient for field in fields)
 
 
 def is_one_model(fields: Fields) -> bool:

@@ -54,6 +54,7 @@ from overlay.timing import PROFILES
 from overlay.transport.websocket import DialRefused, PeerStream
 from overlay.wire.entries import MemberEntry
 from tests.daemon.control_server import certificate, serving  # noqa: F401
+from tests.daemon.sent_kinds import watch_sent
 
 torch.set_num_threads(1)
 
@@ -350,6 +351,7 @@ class Peer:
         self.catalogue = self.node.catalogue
         self.job = self.catalogue.first
         self.local = self.job.local
+        self.unannounced = watch_sent(self.catalogue)
         self.prepare(self)
         return self.node
 
@@ -499,5 +501,7 @@ def peers(clock, tmp_path):
             start.cut_off, start.network = network.cut_off, network
             yield start
             nursery.cancel_scope.cancel()
+        unannounced = {entry for peer in founder for entry in peer.unannounced}
+        assert not unannounced, f"the table of disclosures does not predict: {unannounced}"
 
     return open_network

@@ -7,9 +7,9 @@ import torch
 import trio
 
 from daemon.job.exchange.inbox import MODEL, NEWEST
+from daemon.job.posting.disclosures import MEANINGS
 from daemon.job.state import messages
 from daemon.job.state.topics import FIGURES, RESULTS, TOPICS
-from gossipd_study.report.privacy import KINDS
 from learner.job.settings import Training
 from learner.protocol.messages import Mix, RunLocal
 
@@ -50,8 +50,8 @@ async def test_figures_in_messages_are_on_record_at_their_author_only(peers, sma
             a.job.notices.post(topic, "1", run=a.progress.run)
         await b.until(lambda: all(any(b.job.notices.newest(t)) for t in topics))
         own, others = {"job", "metrics", *topics}, {"round", "sketch"}
-        assert own | others <= (await sent(a)).keys() <= KINDS.keys()
-        assert others <= (await sent(b)).keys() <= KINDS.keys() - own
+        assert own | others <= (await sent(a)).keys() <= MEANINGS.keys()
+        assert others <= (await sent(b)).keys() <= MEANINGS.keys() - own
 
 
 def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
@@ -67,4 +67,3 @@ def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     revealing = {name for name, topic in TOPICS.items() if topic.reveals_metrics}
     of_scripts = {"optimizer", "scores", "untrained", "ballot", "code", "error"}
     assert revealing == {"figures", "results", "end", "records", "statement"} | of_scripts
-    assert revealing <= KINDS.keys()

@@ -13,10 +13,8 @@ Rules kept here:
   stays open;
 - a later version of the job that needs no new approval gets the members of the last approval, also
   if that was open;
-- a job that is submitted automatically keeps the members of the run before, even at the leader,
-  because the owner has not seen who has joined meanwhile. There are two such jobs: a run that this
-  peer's script submits, and the *fallback* with dpsgd in place of scaffold, which releases up to
-  0.8.0 have submitted;
+- a run that this peer's script submits keeps the members of the run before, because the owner has
+  not seen who has joined meanwhile;
 - a member that changes its key stays approved under its new id, and a revoked one does not. A
   member that is offline stays approved, because it may return;
 - a member whose release cannot link with this one is never approved;
@@ -28,7 +26,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection
-from dataclasses import replace
+from dataclasses import asdict
 
 import msgspec
 
@@ -37,7 +35,6 @@ from daemon.job.posting.posted_job import PostedJob
 from daemon.job.posting.protection import Protection, smallest_group
 from daemon.job.state.approved_members import APPROVED, able_to_sum, approval_entry, last_sum_entry
 from daemon.job.state.local_peer import LocalPeer
-from learner.job.defaults import is_fallback
 from learner.job.secure_sums import MIN_MEMBERS, check_members, for_members
 from learner.job.settings import Job
 
@@ -148,7 +145,7 @@ class ApprovalKeeper:
         if before is None:
             return ""
         is_by_script = is_own and job.experiment.number and before.job.privacy.secure_aggregation
-        return before.run if is_by_script or is_fallback(job, before.job) else ""
+        return before.run if is_by_script else ""
 
     def entries_for_approval(
         self, posted: PostedJob, members: Collection[str] | None
@@ -183,7 +180,7 @@ class ApprovalKeeper:
         if posted is None:
             return
         if self._loaded is None:
-            board.protection = self._stored_protection()
+            self._load_protection()
         # A run without an approval of its own may inherit one: from the run that it replaces, or
         # else from the owner's last approval, if this version needs none.
         inherited = None
@@ -208,18 +205,27 @@ class ApprovalKeeper:
         runs_unasked = board.uses_owners_data(posted.job) and not board.asks(posted.job)
         return runs_unasked or board.is_approved(posted)
 
-    def _stored_protection(self) -> Protection:
-        """Read the protection of the version before. Releases up to 0.8.0 have stored two of its
-        fields, and the others follow from the approved job."""
+    def _load_protection(self) -> None:
+        """Read the protection of the version before. What an earlier release has not stored of it
+        follows from the current version if that `sets_protection`, and else from the approved job.
+        """
+        board = self._board
         store = self._local.store
+        approved = board.approval.job
+        derived = Protection() if approved is None else board.protection_of(approved)
         if text := store.get(PROTECTION_KEY):
-            return msgspec.json.decode(text, type=Protection)
-        approved = self._board.approval.job
-        return replace(
-            Protection() if approved is None else self._board.protection_of(approved),
-            smallest_group=int(store.get("smallest_group", "0")),
-            recipients=tuple(json.loads(store.get("recipients", "[]"))),
-        )
+            stored = json.loads(text)
+        else:  # releases up to 0.8.0 have stored only the last two fields
+            stored = {
+                "budget": derived.budget,
+                "masks_totals": derived.masks_totals,
+                "uses": derived.uses,
+                "smallest_group": int(store.get("smallest_group", "0")),
+                "recipients": json.loads(store.get("recipients", "[]")),
+            }
+        board.protection = msgspec.convert(stored, Protection)
+        if not board.sets_protection:
+            board.protection = msgspec.convert(asdict(derived) | stored, Protection)
 
     def _update_protection(self, posted: PostedJob) -> None:
         """Store how the current version protects the owner, if the next one is held to that."""

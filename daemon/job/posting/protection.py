@@ -5,16 +5,22 @@ that names it. No standing approval, flag or restart replaces that. More means:
 - less differential privacy;
 - fewer masks, on updates or on totals;
 - more recipients;
+- a kind of message that tells something new (`disclosures`);
+- a weaker robust rule, with which other members could steer the owner's model;
 - other data: a source, a column, a total or a part of the model that was not used before.
 
 Code needs no comparison, because an approval always names its hash: that of a model's code
 (`consent.why_asked`), and that of an offered script (`Approval.script`).
+
+A further reason needs a field of `Protection`, its value in `of`, and a line in `weakened_by`. The
+field's default must be the weakest value, because earlier releases have stored none.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
+from daemon.job.posting.disclosures import beyond, disclosures_of
 from daemon.job.posting.posted_job import digest_of
 from learner.job.settings import Job
 from learner.metadata.totals import has_plain_totals, has_totals
@@ -40,6 +46,8 @@ class Protection:
     masks_totals: bool = False
     recipients: tuple[str, ...] = ()  # the sites of a closed study; empty for all members
     uses: tuple[str, ...] | None = None  # the sources, columns and totals in words; None for all
+    sends: tuple[str, ...] | None = None  # the names of its disclosures; None for all
+    liars: int = 0  # how many Byzantine members its robust rule tolerates
 
     @classmethod
     def of(cls, job: Job, *, has_own_source: bool) -> Protection:
@@ -55,6 +63,8 @@ class Protection:
                 *_model_sent(job),
                 *_totals_used(job),
             ),
+            sends=tuple(row.name for row in disclosures_of(job)),
+            liars=_tolerated_liars(job),
         )
 
     def weakened_by(self, job: Job, *, has_own_source: bool) -> str:
@@ -65,6 +75,9 @@ class Protection:
             reasons.append("no longer masks your totals")
         if new_recipients := job.study.recipients_beyond(self.recipients):
             reasons.append(f"would give what you send to {new_recipients} too")
+        if job.trains:
+            reasons.append(self._less_robust(now))
+        reasons.append(self._new_messages(now))
         reasons.append(self._other_data(now))
         text = ", and ".join(filter(None, reasons))
         return text and f"the job {job.name} {text}"
@@ -93,6 +106,17 @@ class Protection:
             return f"lowers the smallest group from {before} to {now.smallest_group} members"
         return ""
 
+    def _less_robust(self, now: Protection) -> str:
+        if now.liars >= self.liars:
+            return ""
+        if now.liars:
+            return f"lowers robust.liars from {self.liars} to {now.liars}"
+        return "drops its robust rule: one member could steer your model"
+
+    def _new_messages(self, now: Protection) -> str:
+        new = [] if self.sends is None else beyond(self.sends, now.sends or ())
+        return f"would also send {'; '.join(row.text for row in new)}" if new else ""
+
     def _other_data(self, now: Protection) -> str:
         if self.uses is None:
             return ""
@@ -110,6 +134,11 @@ class Protection:
 def smallest_group(job: Job) -> int:
     """Return the minimum number of members in a secure sum; 0 without secure aggregation."""
     return job.peers_needed if job.privacy.secure_aggregation else 0
+
+
+def _tolerated_liars(job: Job) -> int:
+    # A user's own rule is active without `liars` too.
+    return max(job.robust.liars, 1) if job.trains and job.robust.active else 0
 
 
 def _records_used(job: Job, *, has_own_source: bool) -> list[str]:

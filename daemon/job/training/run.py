@@ -21,14 +21,13 @@ import trio
 from daemon.job.best.candidate_files import STREAM as CANDIDATE
 from daemon.job.best.joint_choice import JointChoice
 from daemon.job.exchange.downloads import Donation, ModelDownloads
-from daemon.job.exchange.edges import ASK
-from daemon.job.exchange.inbox import BYTES_PER_VALUE, STREAM
+from daemon.job.exchange.inbox import BYTES_PER_VALUE
 from daemon.job.exchange.interface import Exchange, Setup
-from daemon.job.exchange.sums.transfers import SHARE
 from daemon.job.merging.exchange import STREAM as MERGE
 from daemon.job.merging.exchange import MergeExchange
 from daemon.job.merging.merge import MergeAtEnd
 from daemon.job.monitors.status_metrics import evaluate_last
+from daemon.job.posting.disclosures import GRADIENT_CARRIERS
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.notices import Notices
 from daemon.job.privacy.ledger import IMPORT, Ledger
@@ -60,7 +59,7 @@ from daemon.job.training.failed_epsilon import mark_if_new
 from daemon.job.training.loop import Loop
 from gossipd.system.files import is_disk_full, write_whole
 from gossipd.system.scratch import Scratch
-from learner.job.algorithms import SCAFFOLD
+from learner.job.algorithms import sends_gradients
 from learner.job.sizes import about
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
@@ -73,7 +72,6 @@ from learner.protocol.messages import (
     Snapshot,
     SnapshotTaken,
 )
-from learner.slices.events import RESULT
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
 
@@ -277,11 +275,9 @@ class Run:
 
     def has_gradients(self, stream: str) -> bool:
         """Whether the blobs of a stream carry this peer's mean gradient, if it has computed one."""
-        # Only the algorithm SCAFFOLD sends gradients, and only in a round's messages. The first
-        # word of their stream's name is STREAM in an ordinary round, RESULT for a slice's mean,
-        # SHARE in a secure sum, and ASK in an exchange in the background.
-        has_messages = stream.partition(" ")[0] in (STREAM, RESULT, SHARE, ASK)
-        return self._job.algorithm.name == SCAFFOLD and has_messages
+        algorithm = self._job.algorithm
+        is_carrier = stream.partition(" ")[0] in GRADIENT_CARRIERS
+        return is_carrier and sends_gradients(algorithm.name, algorithm.traits)
 
     # Requests to the learner from outside the run.
 

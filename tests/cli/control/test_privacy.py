@@ -15,4 +15,4 @@ def test_the_note_on_gradients_names_each_kind_that_carries_them():
         "messages": 80,
         "bytes": 0,
     }
-    assert "of each round, result or share" in sent({"sent": [row]})
+    assert "round, result, share, slow" in sent({"sent": [row]})
