@@ -30,15 +30,19 @@ def job_in(path: Path) -> dict[str, Any]:
     # a base. A base is pinned here too: its download may take longer than an API call may, and may
     # need this user's token.
     if "network" in text or ".py:" in text or re.search(r"""\bbase["']?\s*=""", text):
-        return {"job": _read_job(path)}
+        try:
+            return {"job": changes_in(path)}
+        except SchemaError as error:
+            raise ControlError(USAGE, f"cannot read the job: {error}") from None
     return {"toml": text}
 
 
-def _read_job(path: Path) -> dict[str, Any]:
-    from learner.job.reading import read_table, with_pin  # imported here: few commands need it
-    from learner.schema import SchemaError
+def changes_in(path: Path) -> dict[str, Any]:
+    """Return the table of a job file, with the files that it refers to. Raises SchemaError."""
+    from learner.job.reading import checked_changes, read_table  # few commands need them
+    from learner.schema import Problem, SchemaError
 
     try:
-        return with_pin(read_table(path), source=str(path))
-    except (OSError, SchemaError) as error:
-        raise ControlError(USAGE, f"cannot read the job: {error}") from None
+        return checked_changes(read_table(path), source=str(path))
+    except OSError as error:
+        raise SchemaError([Problem(str(path), "", f"cannot be read: {error}")]) from None

@@ -28,7 +28,6 @@ WORDED_APART = (
     "experiment.number",
     "algorithm_keys",
     "leaves_plan",
-    "declines_plan",
     "names_graph",
     "model.pinned",
     "model.code",

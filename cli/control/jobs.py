@@ -96,6 +96,11 @@ def add_commands(commands: Commands) -> None:
         action="store_true",
         help="start from the initial model, not from the trained one",
     )
+    submit.add_argument(
+        "--replace",
+        action="store_true",
+        help="settings that the file does not name get their defaults; otherwise they stay",
+    )
     add_run_actions(group)
     add_queue_action(group)
     add_errors_action(group)
@@ -129,7 +134,8 @@ def ordered(answer: JobOrder) -> str:
 
 
 def _submit(target: Target, arguments: Arguments) -> None:
-    params = job_in(arguments.file) | ({"fresh": True} if arguments.fresh else {})
+    flags = {name: True for name in ("fresh", "replace") if getattr(arguments, name)}
+    params = job_in(arguments.file) | flags
     present(lambda: call(target, "job.submit", params), plain, arguments)
 
 

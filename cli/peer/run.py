@@ -29,7 +29,7 @@ def add_commands(commands: Any) -> None:
     run.set_defaults(run=_run)
     add = run.add_argument
     add("--config", type=Path, help="the daemon's configuration file")
-    add("--job", type=Path, help="job file (TOML) that the leader submits; later runs remember it")
+    add("--job", type=Path, help="job file (TOML); its keys also hold for later runs")
     add("--name", help="name of this peer; default: host name")
     add("--data-dir", help=f"the daemon's data directory; default: {DATA_FOLDER_TEXT}")
     add("--listen", metavar="HOST:PORT", help="address for other peers")
@@ -45,6 +45,7 @@ def add_commands(commands: Any) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
+    from cli.job_files import changes_in
     from cli.peer.queueing import queue_script
     from cli.peer.script import run_script
     from cli.script_command import script_command
@@ -54,11 +55,14 @@ def _run(arguments: argparse.Namespace) -> int:
         hint = "write: gossipd run SCRIPT.py"
         raise SchemaError([Problem("command line", "SCRIPT", "is missing", hint)])
     # Read the job file before a daemon starts, so that a mistake in it is reported at once.
-    job = job_of(arguments.job, has_script=True) if arguments.job is not None else None
+    changes = None if arguments.job is None else changes_in(arguments.job)
     name, *script_arguments = arguments.script
     # In `gossipd run python train.py`, the first word is a program, even if a folder has the same
     # name. A folder wins only if it has a pyproject.toml, as a Flower app does.
     is_program = not name.endswith(".py") and shutil.which(name) is not None
     if not is_program or Path(name, "pyproject.toml").is_file():
         arguments.script = script_command(Path(name), script_arguments) or arguments.script
-    return queue_script(arguments, job) if arguments.queue else run_script(arguments, job)
+    if not arguments.queue:
+        return run_script(arguments, changes)
+    first_job = None if arguments.job is None else job_of(arguments.job, has_script=True)
+    return queue_script(arguments, first_job)

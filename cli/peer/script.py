@@ -1,6 +1,7 @@
 """Runs `gossipd run SCRIPT`: the user's training script in the foreground, with a daemon beside it.
 
 Rules kept here:
+- a command that is refused changes nothing: its flags are checked before its job is submitted;
 - a script may end before the job. A daemon that was started for it then goes on until the others
   have ended as well, so that they do not wait for it;
 - after a scheduler's signal (`cli.launcher.foreground`), the launcher waits for the script, and for
@@ -30,27 +31,29 @@ from cli.launcher.leaving import after_interrupt
 from cli.launcher.unsaved_model import export_unsaved_model
 from cli.launcher.watching import watching
 from cli.peer.script_daemon import Interrupted, running_daemon
-from cli.peer.script_job import submit_job
+from cli.peer.script_job import job_to_submit
 from daemon.job.life import State
-from gossipd.client import USAGE, ControlError, Target, connection_errors
+from gossipd.api.scripts import RunStart
+from gossipd.client import REFUSED, USAGE, ControlError, Target, connection_errors
 from gossipd.daemon import Daemon
 from gossipd.script.runs.attached_runs import RUNS_FILE, read_runs, runs_file
 from gossipd.script.runs.code import script_among
 from gossipd.script.runs.config_values import FRESH, SET, START
-from learner.job.partial_files import is_partial
-from learner.job.reading import read_table
-from learner.job.settings import Job
 
 # The states in which a daemon still takes part in the job.
 MIXING = (State.BOOTSTRAPPING, State.TRAINING, State.WAITING, State.PAUSED)
 POLL_S = 0.3
 # A wait is explained to the user only after this many polls.
 QUIET_POLLS = 5
+OCCUPIED = (
+    "another training script is attached to this peer, and its run goes on; nothing was changed."
+    " End that script first, or add --queue to train after it"
+)
 
 
-def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
-    """Run the command `arguments.script`, and return its exit code. `job` comes from --job. Raises
-    SchemaError.
+def run_script(arguments: argparse.Namespace, changes: dict[str, Any] | None) -> int:
+    """Run the command `arguments.script`, and return its exit code. `changes` is the table of the
+    file of --job. Raises SchemaError.
     """
     for name in (SET, FRESH, START):  # drop the variables of an outer `gossipd run`
         os.environ.pop(name, None)
@@ -58,7 +61,7 @@ def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
         signals = launcher.signals
         display = launcher.display
         try:
-            code = _run_with_daemon(arguments, job, launcher)
+            code = _run_with_daemon(arguments, changes, launcher)
         except ControlError as error:
             display.say(str(error))
             code = 128 + signals[0] if signals else error.exit_code
@@ -71,7 +74,9 @@ def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
         return code
 
 
-def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: Launcher) -> int:
+def _run_with_daemon(
+    arguments: argparse.Namespace, changes: dict[str, Any] | None, launcher: Launcher
+) -> int:
     """Run the script, and wait for the other peers. Raises Interrupted, ControlError."""
     signals = launcher.signals
     display = launcher.display
@@ -82,11 +87,17 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
     with running_daemon(arguments, signals, display) as running:
         daemon = running.daemon
         with watching(daemon.target, display, running.log):
+            if daemon.call("script.config").get("is_occupied"):
+                raise ControlError(REFUSED, OCCUPIED)
+            # A peer that joins a network gets the job from there, and does not submit one.
+            job = None if arguments.join else job_to_submit(daemon, changes, arguments.job)
+            start = _checked_start(arguments, daemon, job)
             with _expecting_script(daemon.target):
-                # A peer that joins a network gets the job from there, and does not submit one.
-                if not arguments.join:
-                    submit_job(daemon, job, _partial_file(arguments.job))
-                flags = _flag_variables(arguments, daemon, display)
+                if job is not None and (kept := daemon.call("job.submit", job=job).get("kept")):
+                    display.say(f"{arguments.job} does not name these, so the job keeps: {kept}")
+                if start is not None and (files := start.get("offered_files")):
+                    display.say(f"all members get these files with the run: {', '.join(files)}")
+                flags = _flag_variables(arguments, daemon, start)
                 if signals:
                     raise Interrupted
                 with runs_file(daemon.target.socket_path) as path:
@@ -112,12 +123,6 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
         return code
 
 
-def _partial_file(path: Path | None) -> dict[str, Any] | None:
-    """Return the table of the job's file, which has been checked, if it is partial."""
-    table = None if path is None else read_table(path)
-    return table if table is not None and is_partial(table) else None
-
-
 def _show_final_metrics(daemon: Daemon, attached_runs: set[str], display: Display) -> None:
     with contextlib.suppress(ControlError):  # the script has succeeded all the same
         for line in final_lines(daemon.call("job.runs")["runs"], attached_runs):
@@ -125,7 +130,7 @@ def _show_final_metrics(daemon: Daemon, attached_runs: set[str], display: Displa
 
 
 def _flag_variables(
-    arguments: argparse.Namespace, daemon: Daemon, display: Display
+    arguments: argparse.Namespace, daemon: Daemon, start: RunStart | None
 ) -> dict[str, str]:
     """Return the script's environment variables for the flags. Raises ControlError."""
     variables = {}
@@ -134,20 +139,25 @@ def _flag_variables(
     if arguments.fresh:
         # The value is the job's current version. It tells the script which run to replace.
         variables[FRESH] = str(daemon.call("job.show")["version"])
-    if params := _start_params(arguments):
-        start = daemon.call("script.prepare", **params)
+    if start is not None:
         variables[START] = json.dumps(start)
-        if files := start.get("offered_files"):
-            display.say(f"all members get these files with the run: {', '.join(files)}")
     return variables
 
 
-def _start_params(arguments: argparse.Namespace) -> dict[str, Any]:
-    """Return the API's parameters for the flags on how an experiment begins, if any is given."""
-    params = {"parent": arguments.parent, "best": arguments.best, "evaluates": arguments.evaluate}
+def _checked_start(
+    arguments: argparse.Namespace, daemon: Daemon, job: dict[str, Any] | None
+) -> RunStart | None:
+    """Let the daemon check the flags on how an experiment begins, with the `job` that is about to
+    be submitted. Returns None without such flags. Raises ControlError."""
+    flags = {"parent": arguments.parent, "best": arguments.best, "evaluates": arguments.evaluate}
     if arguments.offer:
-        params["offer"] = _script_in(arguments.script)
-    return {name: value for name, value in params.items() if value}
+        flags["offer"] = _script_in(arguments.script)
+    params = {name: value for name, value in flags.items() if value}
+    if not params:
+        return None
+    if job is not None:
+        params["job"] = job
+    return daemon.call("script.prepare", **params)
 
 
 def _script_in(command: Sequence[str]) -> str:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from daemon.advice.secure_sums import LEAVING
-from daemon.api.job.posting import NO_ORDERS, check_enough_members, checked_job
+from daemon.api.job.job_files import checked_job
+from daemon.api.job.posting import NO_ORDERS, check_enough_members
 from daemon.catalogue import Terms, has_revoked_leader
 from daemon.control.auditing import note_run
 from daemon.control.declaring import Audit, method
@@ -20,7 +21,7 @@ from gossipd.messages import Message, Remedy
 from learner.job.combinations import weakness
 
 SHORT = 4  # the fewest digits of an id by which a job can be named
-FIRST = "the network's first job cannot be removed; replace it: gossipctl job submit FILE"
+FIRST = "the network's first job cannot be removed; replace it: gossipctl job submit FILE --replace"
 
 
 @method("job.list", read_only=True)

@@ -188,6 +188,7 @@ class LocalJob:
             self.board,
             first or local,
             starts_script=bool(config.learner.script),
+            is_occupied=lambda: self.run_finder.is_occupied(),
         )
         self.code_check = CodeCheck(local, self.notices, self.board)
         self.script_errors = ScriptErrors(local, self.notices, self.board, self.script)

@@ -91,7 +91,7 @@ def _answers(one: LocalPeer, other: LocalPeer, root: Path) -> Iterator[tuple[str
     run = {"run": shown["run"]}
     yield from _called(
         one, ("data.share", {**run, "figures": shown["figures"]}), ("data.scales", {}),
-        ("data.agree", run), ("job.submit", {"toml": JOB.format(rounds=10**6)}),
+        ("data.agree", run), ("job.submit", {"toml": JOB.format(rounds=10**6), "replace": True}),
     )  # fmt: skip
     _wait(one, lambda train: train["state"] == "training" and train["rounds"] == 10**6)
     yield from _called(

@@ -105,6 +105,13 @@ class WrittenLength(TypedDict):
     is_assumed: Annotated[bool, "whether an earlier release, which did not keep that, posted it"]
 
 
+class Disclosed(TypedDict):
+    """Something that a job can send from this peer."""
+
+    text: Annotated[str, "in an owner's words"]
+    kinds: Annotated[list[str], "the values of `what` in privacy.sent that stand for it"]
+
+
 class ShownJob(JobStanding):
     """A job with its settings, and what its owner reads before approving it."""
 
@@ -139,6 +146,7 @@ class ShownJob(JobStanding):
     base: Annotated[BaseDescription | None, "null unless it has a pretrained model"]
     sums: Annotated[SecureSums | None, "null without secure aggregation"]
     budget: Annotated[str, "what earlier runs and the owner's limit mean for its ε, or ''"]
+    sends: Annotated[list[Disclosed], "all that can leave this peer in the job"]
     totals: Annotated[list[str], "what a study's totals reveal, in sentences"]
     chosen_keys: Annotated[list[str], "the keys of [algorithm] that a script's job left to gossipd"]
     mixes_with_all: Annotated[bool, "whether up to 32 owners mix all with all, on any line"]

@@ -68,6 +68,7 @@ class JobList(TypedDict):
 class SubmittedJob(JobVersion):
     """A version that was sent to the network, with what the leader should know."""
 
+    kept: NotRequired[Annotated[str, "the settings that were not named, and are no defaults"]]
     withdrawal: NotRequired[Annotated[str, "says that this peer stays withdrawn"]]
     approval: NotRequired[Annotated[str, "why this peer's owner has to approve the run too"]]
     threshold: NotRequired[

@@ -16,6 +16,7 @@ class FoundConfig(ExperimentStanding):
     """The values for `gossipd.config`."""
 
     leads: Annotated[bool, "whether this peer submits the runs, so that its own values count"]
+    is_occupied: Annotated[bool, "whether a script is attached here to a run that has not ended"]
     is_refused: Annotated[bool, "whether the job cannot have experiments"]
     config: Annotated[dict[str, Any], "the experiment's values, unless this peer leads or waits"]
 

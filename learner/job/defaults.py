@@ -71,8 +71,6 @@ def as_submitted(job: Job) -> dict[str, Any]:
             table["algorithm"] = {key: algorithm[key] for key in job.algorithm_keys}
     if job.leaves_plan:
         table["plan"] = {}  # an empty section leaves the plan to gossipd
-    elif job.declines_plan:
-        table["plan"] = {"auto": False}
     if job.names_graph:
         # The user has chosen the default graph on purpose. If [gossip] had all keys, the daemon
         # would assume that a program wrote them, and choose the graph itself. So drop one default.

@@ -2,7 +2,7 @@
 
 A script's job may leave open its algorithm, run length, plan and graph. Parsing gives every key a
 value, so this module records what was open in the fields `algorithm_keys`, `length_keys`,
-`leaves_plan`, `declines_plan` and `names_graph`.
+`leaves_plan` and `names_graph`.
 
 Rules kept here:
 - a job from the network is checked as strictly as a file;
@@ -12,6 +12,7 @@ Rules kept here:
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -95,7 +96,8 @@ def job_from_table(
     `data.event` are not checked, because earlier releases allowed more. The base of any other job
     is pinned here, which may download it into `bases_dir` (`base_for`).
     """
-    job = _parsed(table, source, is_posted)
+    check = _check_posted if is_posted else _check_new
+    job = _parsed(table, source, check, is_posted=is_posted)
     base_name = job.model.base
     pinned = job.model.pinned
     # A base from a local folder must be copied into `bases_dir`, even if it is pinned already.
@@ -103,20 +105,30 @@ def job_from_table(
         return job
     base = base_for(base_name, pinned, source, bases_dir)
     model = {**table["model"], "base": base.name, "pinned": base.as_table()}
-    return _parsed({**table, "model": model}, source, is_posted)
+    return _parsed({**table, "model": model}, source, check, is_posted=is_posted)
 
 
-def with_pin(table: dict[str, Any], *, source: str) -> dict[str, Any]:
-    """Return a job's table with the pin of its base added. If the base is a local folder, its path
-    is kept, so that a daemon can copy it. Raises SchemaError.
+def checked_changes(table: dict[str, Any], *, source: str) -> dict[str, Any]:
+    """Check each setting of a file by itself, and return its table with the pin of its base. Only
+    the daemon can check the rest, because the file may change a job that has further settings.
+
+    If the base is a local folder, its path is kept, so that a daemon can copy it. Raises
+    SchemaError.
     """
-    if not written_base(table):
+    model = _parsed(table, source, _check_base, is_posted=False).model
+    if not model.base or (model.pinned and not is_folder(model.base)):
         return table
-    pinned = job_from_table(table, source=source).model.pinned
+    pinned = base_for(model.base, model.pinned, source, None).as_table()
     return {**table, "model": {**table["model"], "pinned": pinned}}
 
 
-def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
+def _parsed(
+    table: dict[str, Any],
+    source: str,
+    check: Callable[[Job, str], list[Problem]],
+    *,
+    is_posted: bool,
+) -> Job:
     """Fill in the defaults, parse and check a table, and record which keys it leaves to gossipd."""
     if written_base(table):  # a job with a base has other defaults in [model]
         table = {**table, "model": {**MODEL_DEFAULTS, **table["model"]}}
@@ -132,7 +144,7 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
         table = {**table, "data": {"source": OWN, **target_given_by(data["columns"]), **data}}
     written_training = table.get("training", {})
     table = with_defaults(table)  # those of secure aggregation
-    job = parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
+    job = parse(Job, table, source=source, check=check)
     is_script_file = algorithm_keys is not None  # and no copy of a posted job
     length_keys = None
     if job.trains_script and not is_posted:
@@ -141,7 +153,6 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
         job,
         algorithm_keys=algorithm_keys,
         leaves_plan=is_script_file and _leaves_plan(table),
-        declines_plan=is_script_file and not job.plan.is_named and _declines_plan(table),
         names_graph=length_keys is not None and has_default_graph(job) and _names_graph(table),
         length_keys=length_keys,
     )
@@ -184,17 +195,6 @@ def _leaves_plan(table: dict[str, Any]) -> bool:
     if "plan" in table:
         return not table["plan"]
     return "delay" not in table.get("training", {}) and "wire" not in table.get("gossip", {})
-
-
-def _declines_plan(table: dict[str, Any]) -> bool:
-    """Whether a valid table that asks for no plan is known to switch it off on purpose.
-
-    Up to 0.8.0, the table that was sent to a daemon did not show why its job had no plan. Such a
-    table has no [plan], and both training.delay and gossip.wire.
-    """
-    if "plan" in table:
-        return bool(table["plan"])
-    return ("delay" in table.get("training", {})) != ("wire" in table.get("gossip", {}))
 
 
 def _names_graph(table: dict[str, Any]) -> bool:
@@ -317,6 +317,10 @@ def _check_texts(job: Job, source: str) -> list[Problem]:
 def problems_of(job: Job) -> list[Problem]:
     """List the settings of a job that do not go together."""
     return _cross_check(job, "job")
+
+
+def _check_base(job: Job, source: str) -> list[Problem]:
+    return check_pin(job.model.base, job.model.pinned, source)
 
 
 def _check_new(job: Job, source: str) -> list[Problem]:

@@ -336,7 +336,6 @@ class Job:
     # script's job has left open. The two tuples are None for other jobs, and for a posted job.
     algorithm_keys: tuple[str, ...] | None = found(None)  # the file's keys in [algorithm]
     leaves_plan: bool = found(False)
-    declines_plan: bool = found(False)  # whether the file switches the plan off
     # Whether the file sets gossip.topology or gossip.degree, although to their default values.
     names_graph: bool = found(False)
     length_keys: tuple[str, ...] | None = found(None)  # the file's keys of the run length

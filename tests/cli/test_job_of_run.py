@@ -1,62 +1,57 @@
-"""`gossipd run --job` submits its file only if that is not the network's job already."""
+"""What `gossipd run --job` gives to the daemon."""
 
 import json
+from pathlib import Path
 
 import pytest
 
-from cli.peer.script_job import submit_job
-from learner.job.reading import job_from_file, job_from_table
-from learner.schema import as_table
+from cli.job_files import changes_in
+from cli.peer.script_job import job_to_submit
+from learner.job.reading import job_from_table
+from learner.schema import SchemaError, as_table
 
-BOTH = ["name", "weighting"]
-WEIGHTED = {"name": "scaffold", "weighting": "samples"}
-FLOWER = {"name": "dpsgd", "weighting": "samples"}
+SCRIPT = {"model": {"name": "script"}}
+DIGITS = {"data": {"source": "digits"}}
+FRAGMENTS = {"plan": {"fragments": 4}}  # needs plan.bits
 
 
 class Daemon:
-    """Answers job.show, and keeps the [algorithm] of each submitted job."""
+    """Answers job.show and node.status."""
 
-    def __init__(self, algorithm, chosen_keys):
-        job = job_from_table({"model": {"name": "script"}, "algorithm": algorithm}, source="test")
-        self.shown = {"job": json.loads(json.dumps(as_table(job))), "chosen_keys": chosen_keys}
-        self.shown["written_length"] = None
-        self.submitted = []
+    def __init__(self, table, role="founder"):
+        job = None if table is None else as_table(job_from_table(table, source="test"))
+        self.answer = {"job": json.loads(json.dumps(job)), "role": role}
 
-    def call(self, method, job=None):
-        if method == "job.submit":
-            self.submitted.append(job.get("algorithm"))
-        return self.shown
+    def call(self, method):
+        return self.answer
 
 
 @pytest.mark.parametrize(
-    ("text", "current", "chosen_keys", "submitted"),
+    ("current", "changes", "submitted"),
     [
-        ("", WEIGHTED, BOTH, []),
-        ("", "dpsgd", BOTH, []),
-        ("", FLOWER, ["name"], []),
-        ("algorithm = {weighting = 'equal'}", "qg-dsgdm", [], []),  # as 0.4.0 read that
-        ("", "qg-dsgdm", [], [None]),
-        ("seed = 2", WEIGHTED, BOTH, [None]),
-        ("seed = 2", FLOWER, ["name"], [{"weighting": "samples"}]),
-        ("algorithm = 'dpsgd'", WEIGHTED, BOTH, [{"name": "dpsgd"}]),
-        ("algorithm = 'scaffold'", "scaffold", BOTH, [{"name": "scaffold"}]),
+        (None, {"seed": 2}, SCRIPT | {"seed": 2}),
+        (DIGITS, {"seed": 2}, SCRIPT | {"seed": 2}),
+        (SCRIPT, SCRIPT | {"seed": 2}, {"model": {}, "seed": 2}),
+        (SCRIPT, FRAGMENTS, FRAGMENTS | {"model": {}}),
+        (SCRIPT, None, None),
+        (DIGITS, DIGITS, None),
     ],
 )
-def test_what_a_file_leaves_open_is_no_change(tmp_path, text, current, chosen_keys, submitted):
-    file = tmp_path / "job.toml"
-    file.write_text(f"{text}\n[model]\nname = 'script'\n")
-    daemon = Daemon(current, chosen_keys)
-    submit_job(daemon, job_from_file(file))
-    assert daemon.submitted == submitted
+def test_a_file_is_submitted_with_only_its_own_keys(current, changes, submitted):
+    assert job_to_submit(Daemon(current), changes, Path("job.toml")) == submitted
 
 
-@pytest.mark.parametrize(
-    ("text", "count"), [("", 0), ("plan.auto = false", 1), ("training.local_steps = 10", 0)]
-)
-def test_a_file_can_switch_off_the_default_plan(tmp_path, text, count):
+def test_only_the_founder_submits_the_default_job():
+    assert job_to_submit(Daemon(None), None, None)["model"]["name"] == "script"
+    assert job_to_submit(Daemon(None, "member"), None, None) is None
+
+
+def test_keys_are_checked_at_once_and_their_combination_with_the_job(tmp_path):
     file = tmp_path / "job.toml"
-    file.write_text(f"{text}\n[model]\nname = 'script'\n")
-    daemon = Daemon(WEIGHTED, BOTH)
-    daemon.shown["has_plan"] = True
-    submit_job(daemon, job_from_file(file))
-    assert len(daemon.submitted) == count
+    file.write_text("plan.fragmnets = 4")
+    with pytest.raises(SchemaError, match="did you mean 'fragments'"):
+        changes_in(file)
+    file.write_text("plan.fragments = 4")
+    assert changes_in(file) == FRAGMENTS
+    with pytest.raises(SchemaError, match=r"job\.toml.*needs compression"):
+        job_to_submit(Daemon(None), FRAGMENTS, file)

@@ -7,12 +7,7 @@ study's part of a job, and has the state of this *comparison*.
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Callable
-from functools import partial
-from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Annotated, Any, TypeVar, cast
+from typing import Annotated, cast
 
 import trio
 
@@ -21,27 +16,33 @@ from daemon.advice.budgets import of_new_run, unlimited
 from daemon.advice.consent import on_threshold
 from daemon.advice.finding import as_sentences
 from daemon.advice.withdrawals import STILL_OUT, abandoned
+from daemon.api.job.job_files import (
+    AppliedFile,
+    applied_file,
+    checked_job,
+    table_of,
+    with_fresh_start,
+)
 from daemon.api.job.shown_code import check_code_was_read, describe_code
 from daemon.api.job.shown_terms import terms_fingerprint
 from daemon.config.settings import Config
 from daemon.control.auditing import note_run
 from daemon.control.declaring import Audit, method
-from daemon.control.errors import Code, RpcError, job_invalid, refused
+from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.bases.job_base import described
 from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import MayNotSubmit
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.consent import Intent
-from daemon.job.processes.programs import ask
-from daemon.job.processes.reach import reach_of
+from daemon.job.posting.disclosures import disclosures_of
 from daemon.job.state.topics import GO_ON, PAUSE, STOP
 from daemon.job.training import freezing
 from daemon.job.training.defaults import MAX_REASON, has_plan, in_words
 from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
-from gossipd.api.approval import Approval, NoJob, ShownJob, WrittenLength
+from gossipd.api.approval import Approval, Disclosed, NoJob, ShownJob, WrittenLength
 from gossipd.api.jobs import JobOrder, SubmittedJob
 from gossipd.api.parameters import JobTable, JobToml, RunName, ShownFingerprint
 from gossipd.fingerprints import changed_meanwhile, differs
@@ -51,19 +52,11 @@ from learner.job.analysis import why_too_many_terms
 from learner.job.combinations import weakness
 from learner.job.defaults import ScriptTraits, as_shown
 from learner.job.lengths import written_length
-from learner.job.partial_files import can_be_changed, completed, is_partial, is_unchanged, kept_note
-from learner.job.reading import job_from_table
-from learner.job.references import is_code_reference
+from learner.job.partial_files import names_subject
 from learner.job.secure_sums import MIN_MEMBERS
 from learner.job.settings import Job
-from learner.job.toml_files import parse_toml
 from learner.metadata.totals import revealed
-from learner.programs import DIED, ProgramFailed
-from learner.questions import CheckCode
-from learner.sandbox.confinement import Reach
-from learner.schema import SchemaError, as_table
-
-T = TypeVar("T")
+from learner.schema import as_table
 
 NO_ORDERS = (
     "only those who may submit jobs can do this for everybody, such as the founder; for this peer"
@@ -74,13 +67,8 @@ NOT_COMPARED = (
     "Your records are not compared with the earlier ones yet. If fewer than {} differ, the run may"
     " wait for your approval; see: gossipctl status"
 )
-NO_TEMPLATE = (
-    "for_later_runs is for the file of a job for scripts that this peer has submitted with an"
-    " earlier release; leave it out"
-)
 # The longest wait for the comparison of records. It is shorter than gossipctl's timeout.
 COMPARISON_S = 20.0
-CHECK_S = 20.0  # The longest check of a job's code. It is shorter than gossipctl's timeout.
 
 
 @method("job.show", read_only=True, errors=[Code.UNKNOWN_RUN])
@@ -140,6 +128,7 @@ async def show(
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
         "budget": str(of_new_run(job)),
+        "sends": disclosed(posted.job),
         "totals": revealed(posted.job),
         "chosen_keys": list(default_choice.keys) if default_choice else [],
         "has_plan": has_plan(job.notices, posted),
@@ -152,6 +141,11 @@ async def show(
     }
     answer["fingerprint"] = terms_fingerprint(answer, job.config.data)
     return answer
+
+
+def disclosed(settings: Job) -> list[Disclosed]:
+    """List all that a job can send."""
+    return [{"text": row.text, "kinds": list(row.kinds)} for row in disclosures_of(settings)]
 
 
 def _written_length(job: LocalJob, template: Job) -> WrittenLength:
@@ -219,6 +213,7 @@ def unposted(settings: Job, config: Config) -> ShownJob:
         "other_group": [],
         "is_added": False,
         "budget": "",
+        "sends": disclosed(settings),
         "totals": revealed(settings),
         "chosen_keys": [],
         "has_plan": settings.plan.is_named,
@@ -274,7 +269,7 @@ async def approve(
         message = Message(
             f"{run!r} is not the network's job any more, so nothing was approved: look at"
             " gossipctl job show",
-            page="The study has changed meanwhile, so nothing was approved. Reload the page, and"
+            page="The terms have changed meanwhile, so nothing was approved. Reload the page, and"
             " read it again.",
         )
         raise job_invalid(message)
@@ -341,7 +336,7 @@ def _members_to_approve(job: LocalJob, members: list[str] | None) -> frozenset[s
 @method(
     "job.submit",
     errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
-    audit=Audit(shows=("fresh", "for_later_runs")),
+    audit=Audit(shows=("fresh", "replace")),
 )
 async def submit(
     current: LocalJob,
@@ -359,46 +354,32 @@ async def submit(
     copy_of: Annotated[
         str, "the `run` whose job this is a changed copy of; refused if it is no longer the current"
     ] = "",
-    for_later_runs: Annotated[
-        bool, "keep the current run, and only replace a `template` of job.show that is assumed"
-    ] = False,
+    replace: Annotated[bool, "the settings that the job does not name get their defaults"] = False,
 ) -> SubmittedJob:
-    """Make a job (as an object, or as TOML text) the network's job.
+    """Change the network's job, with settings as an object or as TOML text.
 
-    Settings that name neither a model nor data change the current job, unless that is for sample
-    data. If they change nothing, its run stays."""
-    table = await _table_of(job, toml)
-    posted = current.posted
-    to_change = None
-    if posted is not None and is_partial(table) and can_be_changed(posted.job):
-        to_change = current.templates.current() if posted.job.trains_script else posted.job
-        parsed = await _changed_job(current.config, table, to_change)
-    else:
-        parsed = await checked_job(current.config, table, None)
-    if for_later_runs:
-        return _correct_template(current, parsed)
-    if posted and to_change and not fresh and is_unchanged(parsed, to_change):
-        return {"version": posted.version, "digest": posted.digest, "run": posted.run}
-    if fresh:
-        training = dataclasses.replace(parsed.training, start="fresh")
-        parsed = dataclasses.replace(parsed, training=training)
+    Settings that are not named keep their values, except between jobs for scripts and others, and
+    in jobs for sample data. If the settings change nothing and name neither a model nor data, the
+    run stays."""
+    table = await table_of(job, toml)
     script = None if uncorrected is None else ScriptTraits(uncorrected[:MAX_REASON], has_samples)
-    has_table = bool(parsed.data.columns)
-    return await post(current, parsed, script=script, copy_of=copy_of, awaits_comparison=has_table)
-
-
-def _correct_template(job: LocalJob, template: Job) -> SubmittedJob:
-    """Replace the current job's template, which had to be guessed because this peer has submitted
-    the job with an earlier release. Raises RpcError for any other job.
-    """
-    posted = job.posted
-    if posted is None or posted.run != job.board.own_run or not job.templates.is_assumed():
-        raise job_invalid(NO_TEMPLATE)
-    # A job with an experiment's number was made from a template, so it is not a template itself.
-    if not (posted.job.trains_script and template.trains_script) or template.experiment.number:
-        raise job_invalid(NO_TEMPLATE)
-    job.templates.correct(template)
-    return {"version": posted.version, "digest": posted.digest, "run": posted.run}
+    if replace or copy_of or script is not None:
+        applied = AppliedFile(await checked_job(current.config, table, None))
+    else:
+        applied = await applied_file(current, table)
+    posted = current.posted
+    answer: SubmittedJob
+    if posted is not None and applied.is_unchanged and not (fresh or names_subject(table)):
+        answer = {"version": posted.version, "digest": posted.digest, "run": posted.run}
+    else:
+        settings = with_fresh_start(applied.job) if fresh else applied.job
+        has_table = bool(settings.data.columns)
+        answer = await post(
+            current, settings, script=script, copy_of=copy_of, awaits_comparison=has_table
+        )
+    if applied.kept:
+        answer["kept"] = applied.kept
+    return answer
 
 
 async def post(
@@ -498,74 +479,6 @@ def check_enough_members(job: LocalJob, settings: Job) -> None:
             ),
         )
         raise job_invalid(message)
-
-
-async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | None) -> Job:
-    """Parse and check the job that a client gives as an object or as TOML text. Raises RpcError."""
-    table = await _table_of(job, toml)
-    parsed = await _parsed(partial(job_from_table, table, source="job", bases_dir=config.bases_dir))
-    if config.learner.enabled:
-        await _check_code(config, parsed)
-    return parsed
-
-
-async def _changed_job(config: Config, changes: dict[str, Any], job: Job) -> Job:
-    """Apply a partial file's table to `job`, and check the result. Raises RpcError."""
-    try:
-        return await checked_job(config, completed(changes, job), None)
-    except RpcError as error:
-        note = kept_note(changes, job)
-        if error.code is not Code.JOB_INVALID or not note:
-            raise
-        raise job_invalid(f"{error}\n{note}", *error.data["problems"], note) from None
-
-
-async def _table_of(job: dict[str, Any] | None, toml: str | None) -> dict[str, Any]:
-    if toml is not None and job is None:
-        return await _parsed(partial(parse_toml, toml, source="job"))
-    if job is not None and toml is None:
-        return job
-    message = "give either job (an object) or toml (a string)"
-    raise job_invalid(message)
-
-
-async def _parsed(parse: Callable[[], T]) -> T:
-    # Parse in a thread, because thousands of columns take seconds, and heartbeats must go on
-    # meanwhile. Hashing the files of a base may even take minutes, so a daemon that stops abandons
-    # the thread.
-    try:
-        return await trio.to_thread.run_sync(parse, abandon_on_cancel=True)
-    except SchemaError as error:
-        raise job_invalid(str(error), *map(str, error.problems)) from None
-
-
-async def _check_code(config: Config, settings: Job) -> None:
-    """Raise RpcError if the code that the job names or brings cannot be imported. Such a job would
-    stop all peers.
-    """
-    # Code that the job only names is installed on this machine, and is imported as it is.
-    names = [name for name in settings.local_names(own_data=True) if is_code_reference(name)]
-    if names:
-        await _check_import(CheckCode(names))
-    # Code that comes with the job is imported in the sandbox.
-    if settings.brings_code:
-        with TemporaryDirectory(prefix="gossipd-") as folder:
-            question = CheckCode([settings.model.name], settings.model.code)
-            await _check_import(question, reach_of(config, settings, Path(folder)))
-
-
-async def _check_import(question: CheckCode, reach: Reach | None = None) -> None:
-    """Import code in another process, and raise RpcError if that fails. Code that takes longer than
-    CHECK_S passes. `reach` is what the sandbox lets the code access.
-    """
-    with trio.move_on_after(CHECK_S):
-        try:
-            await ask(question, reach=reach)
-        except ProgramFailed as error:
-            message = str(error)
-            if error.kind == DIED:
-                message = f"its code cannot be imported: {message}"
-            raise job_invalid(f"{message}; the job was not submitted", message) from None
 
 
 @method("job.pause", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])

@@ -18,6 +18,7 @@ from typing import Annotated, Any, cast
 import msgspec
 import trio
 
+from daemon.api.job.job_files import applied_file
 from daemon.control.access import HAS_HOME
 from daemon.control.bodies import until_client_leaves
 from daemon.control.declaring import Audit, WithoutDaemon, method
@@ -47,7 +48,7 @@ from gossipd.api.scripts import (
 from gossipd.script.runs.code import ScriptCode, read_code
 from gossipd.script.runs.config_values import why_no_config, why_no_text
 from learner.job.defaults import as_submitted
-from learner.job.settings import Experiment
+from learner.job.settings import Experiment, Job
 
 FreshAfter = Annotated[int | None, "with gossipd run --fresh: the job's version at its start"]
 CodeDigest = Annotated[str, "the SHA-256 of the script's code, which stays at this peer; or ''"]
@@ -88,6 +89,7 @@ async def config(
         answer, values = finder.choose_experiment(values or {}, fresh_after)
     return {
         "leads": leads,
+        "is_occupied": await finder.is_occupied(),
         "is_refused": answer.action is Action.REFUSE,
         "reason": text_with_job(answer.reason, job.local.added_name),
         "experiment": answer.experiment,
@@ -158,18 +160,23 @@ def _origin_in(start: RunStart | None) -> Origin:
 )
 async def prepare(
     node: Node,
-    job: LocalJob,
+    current: LocalJob,
     /,
     parent: ParentRun = "",
     best: FromBest = False,
     evaluates: OnlyEvaluates = False,
     offer: Annotated[str, "the absolute path of the script that it offers; or ''"] = "",
+    job: Annotated[dict[str, Any] | None, "what will be given to job.submit before it"] = None,
 ) -> RunStart:
     """For gossipd run: check how the leader's next experiment is to begin."""
     if offer:
         check_local_caller("send a file to the members")
     offered = await read_script(offer) if offer else None
-    return await start_of(node, job, parent, best=best, evaluates=evaluates, offered=offered)
+    applied = None if job is None else await applied_file(current, job)
+    template = None if applied is None or applied.is_unchanged else applied.job
+    return await start_of(
+        node, current, parent, best=best, evaluates=evaluates, offered=offered, template=template
+    )
 
 
 def check_local_caller(action: str) -> None:
@@ -186,11 +193,15 @@ async def start_of(
     best: bool,
     evaluates: bool,
     offered: ScriptCode | None,
+    template: Job | None = None,
 ) -> RunStart:
-    """Check how an experiment of the leader is to begin, and store its offer. Raises RpcError."""
-    if not job.run_finder.leads(is_founder=node.credentials.is_founder):
+    """Check how an experiment of the leader is to begin, and store its offer. `template` is a job
+    that this peer is about to submit, and with which it will lead. Raises RpcError."""
+    will_lead = template is not None and not job.authors.own_objection()
+    if not (will_lead or job.run_finder.leads(is_founder=node.credentials.is_founder)):
         raise refused(NOT_LEADER)
-    origin = await _origin_of(job, parent, best=best, evaluates=evaluates)
+    template = template or job.templates.current()
+    origin = await _origin_of(job, template, parent, best=best, evaluates=evaluates)
     start = cast("RunStart", msgspec.to_builtins(origin))
     if offered is not None:
         start["offer"] = await _stored_offer(job, offered)
@@ -219,7 +230,9 @@ async def _stored_offer(job: LocalJob, code: ScriptCode) -> str:
         raise RpcError(Code.STORE_FAILED, message) from None
 
 
-async def _origin_of(job: LocalJob, parent: str, *, best: bool, evaluates: bool) -> Origin:
+async def _origin_of(
+    job: LocalJob, template: Job, parent: str, *, best: bool, evaluates: bool
+) -> Origin:
     """Find the model from which an experiment is to begin. Raises RpcError."""
     if not parent:
         if best or evaluates:
@@ -229,7 +242,7 @@ async def _origin_of(job: LocalJob, parent: str, *, best: bool, evaluates: bool)
     data_dir = job.config.data_dir
     try:
         sha256 = parents.model_hash(job.local.run_table, data_dir, run, best=best)
-        parents.check_parent(data_dir, job.templates.current(), run)
+        parents.check_parent(data_dir, template, run)
     except parents.NoParent as error:
         message = f"no run can begin from run {parent[:64]!r}: {error}"
         raise RpcError(Code.UNKNOWN_RUN, message) from None

@@ -278,8 +278,8 @@ class JobSpreader:
             job = replace(job, training=replace(job.training, min_peers=posted.job.peers_needed))
         if posted.job != job:
             reason = (
-                "the network has a job already; replace it with: gossipctl job submit FILE;"
-                " for a new network, start with another --data-dir"
+                "the network has a job already; replace it with: gossipctl job submit FILE"
+                " --replace; for a new network, start with another --data-dir"
             )
             self._local.report("job.ignored", {"reason": reason})
 

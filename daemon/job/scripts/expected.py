@@ -6,12 +6,15 @@ notice, so all peers wait for the same members (`daemon.job.training.features.Fi
 
 The notice also says how far the script is. So a following script can tell whether to join the
 current experiment, or to wait because the leader may be about to begin the next one.
+
+The notice belongs to the script that is attached. While its run goes on, no further script that
+starts or ends here changes the notice.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 
 from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
@@ -37,8 +40,11 @@ class ExpectedScript:
         first: LocalPeer,
         *,
         starts_script: bool,
+        is_occupied: Callable[[], Awaitable[bool]],
     ) -> None:
-        """`first` is this peer's state in the network's first job, for `_can_sign`."""
+        """`first` is this peer's state in the network's first job, for `_can_sign`. `is_occupied`
+        returns whether a script is attached to a run that has not ended."""
+        self._is_occupied = is_occupied
         self._first_job = first
         self._local = local
         self._notices = notices
@@ -102,11 +108,19 @@ class ExpectedScript:
         """Keep the notice up to date, until cancelled."""
         local = self._local
         while True:
+            is_kept = self._would_end_attachment() and await self._is_occupied()
+            # Read the state after that wait, during which it may have changed.
+            is_kept = is_kept and self._would_end_attachment()
             self._update_has_trained()
             text = self._text()
-            if not self._notices.is_published(SCRIPT, text) and self._can_sign():
+            if not (is_kept or self._notices.is_published(SCRIPT, text)) and self._can_sign():
                 self._notices.publish(SCRIPT, text)
             await local.news()
+
+    def _would_end_attachment(self) -> bool:
+        """Whether the notice says that a script is in the current run, and `_text` does not."""
+        attached = ATTACHED + self._local.progress.run
+        return self._notices.is_published(SCRIPT, attached) and self._text() != attached
 
     def _can_sign(self) -> bool:
         """Whether this peer's certificate is valid now. With a wrong clock it is not, and

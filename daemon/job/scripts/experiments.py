@@ -1,7 +1,7 @@
 """Remembers each experiment's versions, so that a restarted script finds the runs it has done.
 
-An experiment is recognized by its config, by the leader's code, by its first model, and by those
-settings of its template that affect the training.
+An experiment is recognized by its config, by the leader's code, by its first model, by its plan,
+and by those settings of its template that affect the training.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from daemon.job.state.contribution import read_tally
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.run_code import read_run_code
 from gossipd.script.runs.config_values import Config, are_equal
+from learner.job.partial_files import plan_of
+from learner.job.sections.plan import PlanSettings
 from learner.job.settings import Experiment, Job
 from learner.schema import table_without
 
@@ -49,6 +51,7 @@ class KnownExperiment(msgspec.Struct):
     versions: dict[str, list[str]] = {}  # by a run's name: the ids of its versions, oldest first
     origin: Origin = Origin()
     offer: str = ""  # the hash of the script that its last version has offered
+    plan: PlanSettings | None = None  # that of its template; None unless this peer has led it
 
 
 class Experiments:
@@ -62,16 +65,19 @@ class Experiments:
     def on_led(self, number: int, template: Job) -> None:
         """Record that this peer has submitted a run of experiment `number` from this template."""
         known = self._known.get(number)
-        if known is not None and known.template_digest != (digest := template_digest(template)):
-            known.template_digest = digest
+        led_with = template_digest(template), plan_of(template)
+        if known is not None and (known.template_digest, known.plan) != led_with:
+            known.template_digest, known.plan = led_with
             self._save()
 
-    def on_corrected(self, assumed: Job, template: Job) -> None:
-        """Record that the owner's `template` replaces one that the daemon had only `assumed`."""
-        digest = template_digest(assumed)
-        for number, known in self._known.items():
-            if known.template_digest == digest:
-                self.on_led(number, template)
+    def fill_in_plans(self, template: Job) -> None:
+        """Releases up to 0.9.0 have stored no plan, and went on with an experiment under any plan.
+        So give such experiments the plan of the current `template`."""
+        led = [known for known in self._known.values() if known.template_digest]
+        if without_plan := [known for known in led if known.plan is None]:
+            for known in without_plan:
+                known.plan = plan_of(template)
+            self._save()
 
     def on_posted(self, posted: PostedJob) -> None:
         """Add a new version of the job to its experiment, if it belongs to an experiment."""
@@ -138,7 +144,7 @@ class Experiments:
             number
             for number, known in self.newest_first()
             if known.template_digest == digest and are_equal(known.config, config)
-            if known.origin == origin and number > after
+            if known.plan == plan_of(template) and known.origin == origin and number > after
         ]
 
     def all_versions(self, number: int) -> list[str]:

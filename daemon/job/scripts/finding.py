@@ -183,6 +183,13 @@ class RunFinder:
         is_leader = posted.brief()["author"] == self._local.overlay.my_id
         return is_leader or posted.run == self._board.own_run
 
+    async def is_occupied(self) -> bool:
+        """Whether a script is attached here to a run that has not ended."""
+        posted = self._board.posted
+        if posted is None or self._experiments.is_finished(posted.run):
+            return False
+        return await self._has_script()
+
     def why_no_experiments(self) -> str:
         """Say why the job cannot have experiments; '' if it can."""
         posted = self._board.posted

@@ -68,10 +68,16 @@ class Templates:
         self._fitted_run = ""
 
     async def restore(self, peer_dir: Path) -> None:
-        """Find out whether a script has fitted the rounds of a job of an earlier release."""
+        """Complete what an earlier release has stored about a job for scripts."""
         posted = self._board.posted
-        if posted is None or not posted.job.trains_script or not self.is_assumed():
+        if posted is None or not posted.job.trains_script:
             return
+        self._experiments.fill_in_plans(self.current())
+        if self.is_assumed():
+            await self._find_fitted_rounds(posted, peer_dir)
+
+    async def _find_fitted_rounds(self, posted: PostedJob, peer_dir: Path) -> None:
+        """Find out whether a script has fitted the rounds of a job of an earlier release."""
         # A script has fitted them if the previous version was the same job with the default rounds,
         # and never trained. Compute the name that such a run would have, from its version and its
         # job. The audit log shows whether it was posted, and the store whether it trained.
@@ -192,13 +198,6 @@ class Templates:
         """Delete the stored template unless this peer `leads` the new version."""
         if not leads:
             self._store(None)
-
-    def correct(self, job: Job) -> None:
-        """Replace a guessed template by `job`, the owner's file from which the current version was
-        made. The experiments that were made from the guess now belong to that file.
-        """
-        self._experiments.on_corrected(self.current(), job)
-        self._store(job)
 
 
 def template_of(posted: Job, choice: Choice) -> Job:

@@ -38,7 +38,8 @@ HOW_TO_WEIGH = (
     " job; your partners then learn this number"
 )
 LEAVE_ROUNDS_OUT = (
-    ". To let the script decide, pass a job file without that key: gossipd run --job FILE"
+    f". To let the script decide, pass a job file with the default, {USUAL_ROUNDS}:"
+    " gossipd run --job FILE"
 )
 
 JobTable = dict[str, Any]

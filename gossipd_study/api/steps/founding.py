@@ -15,7 +15,8 @@ import trio
 
 from daemon.advice.budgets import of_new_run
 from daemon.advice.secure_sums import described_draft
-from daemon.api.job.posting import checked_job, post, unposted
+from daemon.api.job.job_files import checked_job
+from daemon.api.job.posting import post, unposted
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code
 from daemon.node import Node

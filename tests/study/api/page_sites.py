@@ -9,7 +9,7 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from daemon.api.job.posting import checked_job
+from daemon.api.job.job_files import checked_job
 from daemon.identity import credentials
 from gossipd_study.api.steps import data, founding, working
 from gossipd_study.application import steps_of

@@ -39,7 +39,7 @@ def approved(peer, job=None):
 
 
 async def submitted(author, job, *others):
-    run = (await author.call("job.submit", job=job))["run"]
+    run = (await author.call("job.submit", job=job, replace=True))["run"]
     for other in others:
         await other.until(lambda other=other: other.job.run == run)
     return run

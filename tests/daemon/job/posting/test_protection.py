@@ -1,5 +1,7 @@
 """A version that gives away more than the one before waits for an approval that names it."""
 
+import json
+
 import pytest
 
 from daemon.job.posting.protection import Protection
@@ -14,6 +16,8 @@ from tests.daemon.job.posting.test_approval_keeper import (
 )
 
 SCRIPT = {"model": {"name": "script"}}
+PLAIN = SCRIPT | {"algorithm": "dpsgd"}
+CORRECTED = SCRIPT | {"algorithm": "scaffold"}
 NEVER = {"learner": {"approve": "never"}}
 COLUMNS = {
     "age": {"kind": "number"},
@@ -25,6 +29,10 @@ TABLE = {"model": {"name": "linear"}, "data": {"columns": COLUMNS}}
 
 def private(job=SCRIPT, **privacy):
     return job | {"privacy": {"mechanism": "records", "epsilon": 1.0, **privacy}}
+
+
+def robust(**keys):
+    return PLAIN | {"robust": keys}
 
 
 def with_columns(**columns):
@@ -59,6 +67,16 @@ def weakening(before, now, *, has_own_source=True):
         ({"model": {"personal": ["head.*"]}}, {}, "all layers"),
         (TABLE, with_columns(town={"kind": "number"}), "the column 'town'"),
         (TABLE, {"model": {"name": "linear"}, "data": {"source": "own"}}, "all columns"),
+        (PLAIN, CORRECTED, "would also send the mean gradient"),
+        (secure() | PLAIN, secure() | CORRECTED, "would also send the mean gradient"),
+        (TABLE, TABLE | {"algorithm": "gt"}, "would also send the mean gradient"),
+        (TABLE, TABLE | {"algorithm": {"weighting": "samples"}}, "number of training records"),
+        (TABLE, TABLE | {"training": {"patience": 3}}, "when the model stops improving"),
+        (TABLE, PLAIN, "your validation scores"),
+        (robust(liars=1), PLAIN, "drops its robust rule"),
+        (robust(liars=1), robust(liars=1, rule="mean"), "drops its robust rule"),
+        (robust(rule="own.rules:median"), PLAIN, "drops its robust rule"),
+        (robust(liars=2), robust(liars=1), "lowers robust.liars from 2 to 1"),
     ],
 )
 def test_a_version_gives_away_more(before, now, reason):
@@ -76,6 +94,12 @@ def test_a_version_gives_away_more(before, now, reason):
         ({"model": {"name": "linear"}, "data": {"source": "own"}}, TABLE),
         ({}, {"model": {"personal": ["head.*"]}}),
         (with_columns(town={"kind": "number"}), TABLE),
+        (CORRECTED, PLAIN),
+        (PLAIN, PLAIN | {"plan": {"bits": 3}}),
+        (PLAIN, PLAIN | {"training": {"mode": "async"}}),
+        (PLAIN, SCRIPT | {"algorithm": {"weighting": "samples"}}),  # as a script's fit does
+        (TABLE, secure() | TABLE),
+        (robust(liars=1), robust(liars=2, rule="median")),
     ],
 )
 def test_a_version_gives_away_no_more(before, now):
@@ -154,7 +178,7 @@ async def test_a_whole_job_without_privacy_waits_for_its_own_author(peers):
     async with peers() as start:
         a = await member(start, "a")
         await submitted(a, private())
-        answer = await a.call("job.submit", job=SCRIPT)
+        answer = await a.call("job.submit", job=SCRIPT, replace=True)
         assert "drops differential privacy" in answer["approval"]
         await a.call("job.approve", run=answer["run"])
         assert not a.job.board.unapproved
@@ -207,3 +231,33 @@ async def test_a_scripts_owner_is_asked_before_it_spends_another_epsilon(peers, 
         await b.call("job.approve", run=run, later=True)
         await submitted(a, private() | {"seed": 4}, b)
         assert not b.job.board.unapproved
+
+
+async def test_the_owner_of_a_script_is_asked_before_it_sends_gradients(peers):
+    async with peers() as start:
+        a, b = await members(start, "ab")
+        await b.call("job.approve", run=await submitted(a, PLAIN, b), later=True)
+        run = (await a.call("job.submit", job=SCRIPT | {"plan": {"bits": 3}}))["run"]
+        await b.until(lambda: b.job.run == run)
+        assert (b.job.posted.job.algorithm.name, b.job.board.unapproved) == ("dpsgd", "")
+        run = await submitted(a, SCRIPT, b)  # gossipd chooses scaffold
+        assert "would also send the mean gradient" in b.job.board.unapproved
+        await b.call("job.approve", run=run)
+        assert not b.job.board.unapproved
+
+
+@pytest.mark.parametrize("settings", [{}, NEVER])
+async def test_the_protection_that_0_9_0_has_stored_gets_its_kinds_and_its_rule(peers, settings):
+    async with peers() as start:
+        a, b = await members(start, "ab", **settings)
+        await b.call("job.approve", run=await submitted(a, robust(liars=1), b))
+        await submitted(a, robust(liars=1) | {"seed": 2}, b)
+        stored = json.loads(b.store.get("protection"))
+        del stored["sends"], stored["liars"]
+        b.store.put({"protection": json.dumps(stored)})
+    async with peers() as start:
+        a, b = await members(start, "ab", **settings)
+        assert not b.job.board.unapproved
+        await submitted(a, CORRECTED, b)
+        assert "drops its robust rule" in b.job.board.unapproved
+        assert "the mean gradient" in b.job.board.unapproved

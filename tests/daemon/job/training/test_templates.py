@@ -4,13 +4,15 @@ import json
 import queue
 import threading
 from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import torch
 
-from cli.peer.script_job import submit_job
+from cli.peer.script_job import job_to_submit
 from daemon.control.errors import RpcError
+from daemon.job.scripts.experiments import EXPERIMENTS_KEY
 from daemon.job.training.templates import OLD_TEMPLATE_KEY
 from daemon.storage import audit
 from daemon.version import VERSION
@@ -75,15 +77,19 @@ def script_job(**training):
     )
 
 
-async def run_with(peer, job):
-    """Submit a job as `gossipd run --job` does."""
+async def run_with(peer, table):
+    """Submit a file with this table as `gossipd run --job` does."""
     daemon = SimpleNamespace(call=lambda method, **params: call(None, method, params))
-    await beside(peer, lambda: submit_job(daemon, job))
+
+    def submit():
+        daemon.call("job.submit", job=job_to_submit(daemon, table, Path("job.toml")))
+
+    await beside(peer, submit)
 
 
 async def with_file(peer, **training):
     """Do what `gossipd run --job` does with a file that has this [training]."""
-    await run_with(peer, script_job(**training))
+    await run_with(peer, {"training": {"min_peers": 1} | training})
 
 
 def length_at(peer):
@@ -152,9 +158,10 @@ async def test_steps_beside_written_rounds_are_named(peers, capsys, run, rounds)
         said = capsys.readouterr().err
         assert "steps=20 is ignored" in said
         assert f"training.rounds = {rounds}" in said
-        await with_file(ann)
+        assert "with the default, 100" in said
+        await with_file(ann, rounds=100)
         assert await planned(ann, 20, run=run) == (2, 10)
-        assert "ignored" not in capsys.readouterr().err
+        assert "steps=20 is ignored" not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("run", ["", "fold0"])
@@ -217,7 +224,7 @@ async def test_a_copy_of_the_job_keeps_what_its_owner_has_left_open(peers, capsy
 
 
 def file_with(**table):
-    return job_from_table({"model": {"name": "script"}, **table}, source="test")
+    return {"model": {"name": "script"}, **table}
 
 
 async def has_plan(peer):
@@ -251,10 +258,10 @@ async def test_a_named_algorithm_or_length_of_a_round_keeps_the_plan(peers, tabl
 async def test_a_changed_file_switches_the_plan_off_and_on(peers, off):
     async with peers() as start:
         ann = await start("ann", **NO_LEARNER)
-        for table in NAMED, NAMED | off, NAMED:
+        for table in NAMED, NAMED | off, NAMED | {"plan": {"auto": True}}:
             await run_with(ann, file_with(**table))
             await planned(ann, 20)
-            assert await has_plan(ann) is (table is NAMED)
+            assert await has_plan(ann) is (table != NAMED | off)
             run = ann.job.run
             await run_with(ann, file_with(**table))
             assert ann.job.run == run
@@ -268,8 +275,8 @@ async def test_a_changed_file_switches_the_plan_off_and_on(peers, off):
 async def test_a_stored_job_of_0_8_goes_on_without_a_plan(peers, table):
     async with peers() as start:
         ann = await start("ann", **NO_LEARNER)
-        stored = as_submitted(file_with(**table))
-        del stored["plan"]
+        stored = as_submitted(job_from_table(file_with(**table), source="test"))
+        stored.pop("plan", None)
         await ann.call("job.submit", job=stored)
         await planned(ann, 20)
         run = ann.job.run
@@ -329,16 +336,15 @@ async def test_the_rounds_of_0_4_are_a_plan_only_on_evidence(peers, capsys, vers
         assert ("training.rounds = 2" in capsys.readouterr().err) is (rounds == 2)
 
 
-async def test_the_file_of_an_older_job_counts_for_later_runs_and_leaves_the_current_one(peers):
+async def test_the_file_of_an_older_job_leaves_its_run(peers):
     async with peers() as start:
         ann = await start("ann", **NO_LEARNER)
         await post_as_older_release(ann, 2)
         run = ann.job.run
         await with_file(ann)
         assert ann.job.run == run
+        await with_file(ann, rounds=100)
         assert await planned(ann, 200, fresh=True) == (20, 10)
-        with pytest.raises(RpcError, match="for_later_runs"):
-            await ann.call("job.submit", job=as_submitted(script_job()), for_later_runs=True)
 
 
 async def test_the_template_of_0_5_leaves_the_default_rounds_to_the_script(peers):
@@ -358,3 +364,63 @@ async def test_a_partial_file_that_conflicts_with_a_kept_setting_hears_how_to_un
             await ann.call("job.submit", toml="plan.auto = true")
         await ann.call("job.submit", toml="plan.auto = true\nplan.bits = 0")
         assert ann.job.posted.job.plan.auto
+
+
+@pytest.mark.parametrize("run", ["", "fold0"])
+async def test_another_plan_begins_a_new_run_and_keeps_the_algorithm(peers, run):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await run_with(ann, NAMED)
+        await planned(ann, 20, run=run)
+        first = ann.job.posted.job.experiment.number
+        for changes in file_with(plan={"bits": 3}), {"plan": {"fragments": 4}}:
+            await run_with(ann, changes)
+            await planned(ann, 20, run=run)
+            job = ann.job.posted.job
+            assert (job.algorithm.name, job.plan.bits) == ("dpsgd", 3)
+            assert job.experiment.number > first if run else job.training.start == "fresh"
+            first = job.experiment.number
+            version = ann.job.run
+            await run_with(ann, changes)
+            await planned(ann, 20, run=run)
+            assert ann.job.run == version
+
+
+async def test_an_experiment_of_0_9_with_a_fixed_plan_goes_on(peers):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await run_with(ann, {"plan": {"bits": 3}})
+        await planned(ann, 20, run="fold0")
+        run = ann.job.run
+        stored = json.loads(ann.local.store.get(EXPERIMENTS_KEY))
+        for experiment in stored.values():
+            del experiment["plan"]
+        ann.local.remember({EXPERIMENTS_KEY: json.dumps(stored)})
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await planned(ann, 20, run="fold0")
+        assert ann.job.run == run
+        await run_with(ann, {"plan": {"bits": 2}})
+        await planned(ann, 20, run="fold0")
+        assert str(ann.job.posted.job.experiment.number) not in stored
+
+
+async def test_a_member_that_passes_the_leaders_file_submits_nothing(peers):
+    file = file_with(algorithm="dpsgd", training={"min_peers": 2}, plan={"bits": 3})
+    async with peers(certified=True) as start:
+        ann = await start("ann", **NO_LEARNER)
+        bob = await start("bob", **NO_LEARNER)
+        await run_with(ann, file)
+        await planned(ann, 20, run="fold0")
+        await bob.until(lambda: bob.job.run == ann.job.run and bob.job.defaults.current())
+        answer = await bob.call("job.submit", job=file | {"model": {}})
+        assert answer["run"] == ann.job.run
+
+
+async def test_the_answer_names_what_a_file_keeps_and_replace_keeps_nothing(peers):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await ann.call("job.submit", job=file_with(seed=5))
+        assert (await ann.call("job.submit", job=file_with()))["kept"] == "seed = 5"
+        assert "kept" not in await ann.call("job.submit", job=file_with(), replace=True)
+        assert ann.job.posted.job.seed == 1
