@@ -18,11 +18,12 @@ PATIENCE_S = 1.0
 
 def painted(text: str, tone: str) -> str:
     """Colour a text for a `tone`, which is a key of COLOURS. The text stays plain for another tone,
-    if the output is no terminal, or if $NO_COLOR is set (https://no-color.org).
+    if the output is no terminal or is escaped, or if $NO_COLOR is set (https://no-color.org).
     """
     code = COLOURS.get(tone)
     is_plain = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
-    if code is None or is_plain or not sys.stdout.isatty():
+    is_escaped = unescaped(sys.stdout) is not sys.stdout
+    if code is None or is_plain or is_escaped or not sys.stdout.isatty():
         return text
     return f"\x1b[{code}m{text}\x1b[0m"
 

@@ -13,6 +13,7 @@ The flags that approve without a question count only for what was shown (`cli.co
 
 from __future__ import annotations
 
+import shutil
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,6 +25,7 @@ from cli.control.command import SHORT, Arguments, chosen_run, present
 from cli.control.privacy import secure_sums
 from cli.printable import printable, printable_answer, printable_lines
 from cli.tables import pairs
+from cli.terminal import painted
 from daemon.advice.consent import (
     ASKS_JOB,
     ASKS_MEMBERS,
@@ -39,7 +41,7 @@ from daemon.advice.consent import (
     waits_for_owner,
     what_was_read,
 )
-from daemon.advice.consent_summary import summary, warnings
+from daemon.advice.consent_summary import summary, warnings, what_leaves
 from daemon.job_commands import text_with_job
 from daemon.member_names import KnownMember, MemberNames, NameRefused
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
@@ -60,6 +62,9 @@ CHANGED_MEANWHILE = (
     "your data have changed meanwhile, so the job still waits: gossipctl job approve"
 )
 TO_DECLINE = "to tell the others no: gossipctl job decline"
+TONES = {"+ ": "good", "- ": "problem", "  ": ""}  # by the beginning of a line of code
+CONTINUED = "… "  # begins each further part of a long line
+INDENT = "  "  # as in `printable_lines`
 MEMBERS = f"{ASKS_MEMBERS} Type the letter here [y/N]:\n"
 
 
@@ -349,10 +354,29 @@ def question(target: Target, answer: ShownJob, *, is_full: bool = False) -> str:
     text = _approval_text(target, answer, is_full=is_full)
     if brought := answer.get("code"):
         _text_of(brought)  # raises if the code has not arrived yet
-        text = f"{printable_lines(code_to_read(brought))}\n\n{text}"
+        text = f"{code_for_screen(code_to_read(brought))}\n\n{text}"
     if growth := on_growth(answer):
         text += f"\n\nYou can also approve later versions. {growth}"
     return f"{text}\n\n{QUESTION}"
+
+
+def code_for_screen(listing: str) -> str:
+    """Escape and indent a listing of code. On a terminal, also colour its changed lines, and break
+    long ones so that each part has its sign."""
+    if not sys.stdout.isatty():
+        return printable_lines(listing)
+    width = max(shutil.get_terminal_size().columns - len(f"{INDENT}+ {CONTINUED}"), 1)
+    rows = []
+    for line in map(printable, listing.split("\n")):
+        sign = line[:2]
+        if sign not in TONES:
+            rows.append(line)
+            continue
+        code = line[2:]
+        for start in range(0, max(len(code), 1), width):
+            row = f"{sign}{CONTINUED if start else ''}{code[start : start + width]}"
+            rows.append(painted(row, TONES[sign]))
+    return f"\n{INDENT}".join(rows)
 
 
 def _approval_text(target: Target, answer: ShownJob, *, is_full: bool) -> str:
@@ -366,6 +390,8 @@ def in_short(answer: ShownJob) -> str:
     """Format the approval's warnings and summary."""
     paragraphs = [f"ATTENTION: {warning}" for warning in warnings(answer)]
     paragraphs += ["Who gets what:", *(f"- {sentence}" for sentence in summary(answer))]
+    if items := what_leaves(answer):
+        paragraphs += ["What can leave this machine:", *(f"- {item}" for item in items)]
     return "\n".join(paragraphs)
 
 

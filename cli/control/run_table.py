@@ -30,7 +30,9 @@ MAX_WIDTH = 120  # characters; further columns go into another table below
 WARNING_SIGN = "*"  # after the state of a run that has warnings
 EARLIER = "~"  # before a metric whose value is from an earlier round than the last
 EARLIER_NOTE = f"{EARLIER} the script has not reported this metric for the last round"
-BEST_NOTE = "the best score is the owners' mean, and too good, because it has chosen the model"
+BEST_NOTE = (
+    "the best score is the owners' mean, and optimistic: the same records have chosen the model"
+)
 OTHER_CODE_NOTE = "OTHER CODE names the owners whose scripts differ from the leader's"
 CODE_DIGITS = 6
 MAX_NOTES = 5  # the most notes on incomplete runs

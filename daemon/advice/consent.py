@@ -18,9 +18,10 @@ from gossipd.fingerprints import fingerprint
 from gossipd.inputs.columns import UNSEEN
 from gossipd.printable import printable
 from gossipd.quantities import counted
-from learner.job.algorithms import SCAFFOLD
+from learner.job import algorithms
 from learner.job.analysis import KINDS, without_complete_rows
 from learner.job.columns import group_column
+from learner.job.data_sources import OWN
 
 if TYPE_CHECKING:
     from gossipd.api.approval import (
@@ -37,12 +38,9 @@ if TYPE_CHECKING:
 Lines = list[tuple[str, str | None]]
 
 SHORT = 8  # an id is shortened to this many characters
-GRADIENTS = "with it, the mean gradient of your records in that round, which tells at least as much"
+GRADIENTS = "the mean gradient of a round tells at least as much about your records as the model"
 ONLY_PARTNERS = "Only a round's partners get that gradient, but any recipient can become a partner"
-# The algorithms whose gradients, or trackers of them, are as open to members as the model.
-OPEN_GRADIENTS = ("gradient-gossip", "gt", "gt-atc", "gtadam", "gt-nsgdm")
 TIMES = "the times of your steps and transfers, to linked members that may train"
-OPTIMIZER = "the settings in which your optimizer differs from the leader's, if there are any"
 ASKS_JOB = "Train this job on your data?"
 ASKS_MEMBERS = "Let these members count?"
 LATER_VERSIONS = "later versions with the same model, columns and privacy, even with new records"
@@ -77,7 +75,7 @@ BASE_RATE = (
     "your site's base rate (how frequent or high the outcome is) to all"
     " who get the model, because each site has its own intercept"
 )
-OPEN = "none: neighbours can learn about single records from the models"
+OPEN = "no differential privacy: neighbours can learn about single records from the models"
 SUM_ONLY = "no differential privacy: nothing limits what the sums tell about single records"
 
 
@@ -85,6 +83,12 @@ def waits_for_owner(answer: ShownJob) -> bool:
     """Whether the owner has anything to approve: the job itself, or members for its secure sums."""
     sums = answer.get("sums")
     return bool(answer.get("unapproved") or (sums and sums.get("question")))
+
+
+def noun_of(job: dict[str, Any]) -> str:
+    """Return what an owner's texts call a job. One whose scripts train is no study."""
+    has_runs = job["model"]["name"] == "script" and not job.get("statistics", {}).get("script")
+    return "job" if has_runs else "study"
 
 
 def on_growth(answer: ShownJob) -> str:
@@ -163,32 +167,42 @@ def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
     """
     assert brought["text"] is not None
     if (script := brought.get("script")) and script["offered"]:
-        return "\n".join(
-            [
-                *offered_script.text_to_read(script["offered"], script["before"]),
-                offered_script.RISK,
-                *offered_script.how_it_runs(script),
-                *_sandbox_lines(brought),
-                *_script_limits(script["writes"]),
-                offered_script.LATER_RUNS,
-                TRUST,
-            ]
-        )
-    code_lines = brought["text"].splitlines()
-    if brought["before"] is None:
-        changed = ""
-        shown = [f"  {line}" for line in code_lines]
-    else:
-        before = brought["before"].splitlines()
-        # With this much context, the diff shows the whole file, and not only the changed places.
-        diff = unified_diff(before, code_lines, n=len(before) + len(code_lines), lineterm="")
-        # Skip the three header lines of the diff. The diff is empty if nothing has changed.
-        marked = list(diff)[3:] or [f" {line}" for line in code_lines]
-        shown = [f"{line[0]} {line[1:]}" for line in marked]
-        count = sum(line[0] != " " for line in shown)
-        changed = f", {count} lines changed (+ and -) since the code that you approved"
-    head = f"{brought['file']}, {len(code_lines)} lines{changed}:"
-    return "\n".join([head, "", *shown, "", risk, *_sandbox_lines(brought), TRUST])
+        listing = offered_script.text_to_read(script["offered"], script["before"])
+        return "\n".join([*listing, *code_notes(brought)])
+    lines = marked_lines(brought["text"], brought["before"])
+    heading = f"{brought['file']}, {len(brought['text'].splitlines())} lines"
+    if brought["before"] is not None:
+        count = sum(sign != " " for sign, _ in lines)
+        heading += f", {count} lines changed (+ and -) since the code that you approved"
+    listing = [f"{sign} {text}" for sign, text in lines]
+    return "\n".join([f"{heading}:", "", *listing, "", *code_notes(brought, risk)])
+
+
+def marked_lines(text: str, before: str | None) -> list[tuple[str, str]]:
+    """Return all lines of a text, and those that it has lost since `before`, each after its sign:
+    "+" for a new line, "-" for a removed one, and else a space."""
+    lines = text.splitlines(keepends=True)
+    old = lines if before is None else before.splitlines(keepends=True)
+    # With this much context, the diff shows the whole file, and not only the changed places.
+    diff = list(unified_diff(old, lines, n=len(old) + len(lines)))
+    # Skip the three header lines of the diff. The diff is empty if nothing has changed.
+    marked = diff[3:] or [f" {line}" for line in lines]
+    return [(line[0], "".join(line[1:].splitlines())) for line in marked]
+
+
+def code_notes(brought: BroughtCode, risk: str = CODE) -> list[str]:
+    """Return the lines that follow a job's code: its risk, and what it can reach. The items of a
+    list are indented."""
+    if not (script := brought.get("script")):
+        return [risk, *_sandbox_lines(brought), TRUST]
+    return [
+        offered_script.RISK,
+        *offered_script.how_it_runs(script),
+        *_sandbox_lines(brought),
+        *_script_limits(script["writes"]),
+        offered_script.LATER_RUNS,
+        TRUST,
+    ]
 
 
 def _script_limits(working_folder: str) -> list[str]:
@@ -233,7 +247,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
             ("trains", _what_is_trained(job)),
             ("starts from", None if has_no_model else _starting_weights(answer)),
             *_base_lines(answer.get("base")),
-            ("on", answer["private_data"] or job["data"]["source"]),
+            ("reads", data_in_words(answer)),
             *_column_lines(
                 job["data"].get("columns") or {}, max_columns, answer.get("unmeasured", [])
             ),
@@ -241,11 +255,14 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
         ],
         "What leaves this machine": [
             ("sends", _what_is_sent(answer, neighbours)),
-            ("and", _gradients(answer)),
+            ("gradients", _gradients(answer)),
             ("reports", TIMES if answer.get("has_plan") else None),
             ("tells", None if has_no_model else _what_counts_reveal(job)),
-            ("names", OPTIMIZER if job["model"]["name"] == "script" and not has_no_model else None),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
+        ],
+        "All kinds of message, with their names in the record of what was sent": [
+            ("" if number else "messages", f"{row['text']} ({', '.join(row['kinds'])})")
+            for number, row in enumerate(answer.get("sends", ()))
         ],
         "How your records are protected": [
             ("privacy", _privacy_guarantee(answer, on_page=on_page)),
@@ -261,6 +278,17 @@ def _is_statistics_only(job: dict[str, Any]) -> bool:
     return bool(job.get("statistics", {}).get("only"))
 
 
+def data_in_words(answer: ShownJob) -> str:
+    """Name the data that the job would read at this peer."""
+    job = answer["job"]
+    if job["model"]["name"] == "script":
+        return "the data that the training script loads on this machine"
+    if answer["private_data"]:
+        return answer["private_data"]
+    source = job["data"]["source"]
+    return {OWN: "your data, which you have yet to name", "none": "no data"}.get(source, source)
+
+
 def _what_is_trained(job: dict[str, Any]) -> str:
     if _is_statistics_only(job):
         return "no model"
@@ -273,7 +301,8 @@ def _what_is_trained(job: dict[str, Any]) -> str:
         work_per_round = counted(training["local_steps"], "step")
         if training.get("passes"):
             work_per_round += " or more"
-    model = "a model for tables" if job["model"]["name"] == "table" else job["model"]["name"]
+    name = job["model"]["name"]
+    model = {"table": "a model for tables", "script": "the script's model"}.get(name, name)
     return f"{model}, {training['rounds']} rounds of {work_per_round}"
 
 
@@ -285,8 +314,7 @@ def _what_is_sent(answer: ShownJob, neighbours: int) -> str:
     if answer.get("sums"):
         whom = "the study's sites" if is_closed else "all members"
         return f"your update after each round, masked, in slices to {whom}"
-    has_gradients = job["algorithm"].get("name") in OPEN_GRADIENTS
-    what = "the model and gradients" if has_gradients else "the model"
+    what = "the model and gradients" if sends_gradients(job) else "the model"
     if is_closed:
         return f"{what} after each round, to sites of the study"
     text = f"{what} after each round, to neighbours (now {neighbours})"
@@ -294,13 +322,16 @@ def _what_is_sent(answer: ShownJob, neighbours: int) -> str:
         text = f"{what} after each round, to all members that train (above 32, to neighbours)"
     elif answer.get("has_plan"):
         text += ", or on slow lines to all members"
-    return f"{text}; any member can fetch that"
+    fetched = "the model" if limits_gradients_to_partners(job) else "that"
+    return f"{text}; any member can fetch {fetched}"
 
 
 def _gradients(answer: ShownJob) -> str | None:
     if not sends_gradients(answer["job"]):
         return None
-    return GRADIENTS if answer.get("sums") else f"{GRADIENTS}. {ONLY_PARTNERS}"
+    if answer.get("sums") or not limits_gradients_to_partners(answer["job"]):
+        return GRADIENTS
+    return f"{GRADIENTS}. {ONLY_PARTNERS}"
 
 
 def _privacy_guarantee(answer: ShownJob, *, on_page: bool) -> str:
@@ -319,7 +350,15 @@ def _privacy_guarantee(answer: ShownJob, *, on_page: bool) -> str:
 
 def sends_gradients(job: dict[str, Any]) -> bool:
     """Whether the messages of a job's rounds have mean gradients besides the model."""
-    return job["algorithm"].get("name") == SCAFFOLD and not _is_statistics_only(job)
+    algorithm = job["algorithm"]
+    has_gradients = algorithms.sends_gradients(algorithm["name"], algorithm.get("traits", {}))
+    return has_gradients and not _is_statistics_only(job)
+
+
+def limits_gradients_to_partners(job: dict[str, Any]) -> bool:
+    """Whether only a round's partners get its gradients. Other algorithms' are as open to members
+    as the model."""
+    return sends_gradients(job) and job["algorithm"]["name"] == algorithms.SCAFFOLD
 
 
 def _starting_weights(answer: ShownJob) -> str | None:
@@ -331,6 +370,8 @@ def _starting_weights(answer: ShownJob) -> str | None:
     experiment = answer["job"].get("experiment", {})
     if parent := experiment.get("parent"):
         return f"the {'best' if experiment['parent_best'] else 'last'} model of run {parent}"
+    if experiment.get("number"):
+        return "the leader's first weights"
     return "the last version's model if it fits, with the records of all sites that trained it"
 
 

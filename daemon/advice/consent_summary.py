@@ -3,12 +3,12 @@
 The terminal and the page show these same sentences. The details from `consent.terms` follow in a
 collapsed section.
 
-`warnings` and `summary` are the entry points. `answer` is the reply of `job.show`, as in `consent`,
-and `job` is the dict of settings in it.
+`warnings`, `summary` and `what_leaves` are the entry points. `answer` is the reply of `job.show`,
+as in `consent`, and `job` is the dict of settings in it.
 
 Rules kept here:
 - no sentence says that records stay secret, because models and totals can reveal them;
-- each kind of disclosure has a sentence here. The details only explain it;
+- `what_leaves` has each row of the table of disclosures that applies. The details only explain it;
 - every recipient is named, whereas long lists of columns and changes are cut.
 """
 
@@ -23,7 +23,10 @@ from daemon.advice.consent import (
     REPEAT_KEYS,
     TRUST,
     changes_by_key,
+    data_in_words,
     lacking,
+    limits_gradients_to_partners,
+    noun_of,
     on_threshold,
     open_threshold,
     sends_gradients,
@@ -62,6 +65,10 @@ RESTORED = (
 )
 SLICES = "If all compress, each averages one slice of the updates, and all get that mean."
 KEEPS_HASHES = "gossipd keeps a copy here: hashes that give your values back. You can delete it."
+REPEATS = {
+    "study": "The study is run again, with the same question, columns and settings for privacy.",
+    "job": "The job's settings are those that you have approved last.",
+}
 WITHDRAWING = "You can withdraw at any time, but you cannot take back what was sent."
 
 
@@ -82,7 +89,8 @@ def warnings(answer: ShownJob) -> list[str]:
     if request := answer.get("lower_threshold"):
         sentences.append(on_threshold(request, is_open=bool(open_threshold(answer))))
     if answer.get("code"):
-        sentences.append(f"The study brings its own program, which can reveal your data. {TRUST}")
+        finding = f"The {noun_of(job)} brings its own program, which can reveal your data."
+        sentences.append(f"{finding} {TRUST}")
     # Three ways in which a subtraction shows one site's totals: there is only one other site; this
     # site is new in the study; or the sites differ from those of the last totals.
     if answer.get("totals") and len(_expected_sites(job)) <= 2:
@@ -109,7 +117,6 @@ def summary(answer: ShownJob) -> list[str]:
         *_sum_sentences(answer.get("sums")),
         _totals(answer),
         _figures_of_site(answer["job"]),
-        _optimizer(answer["job"]),
         _budget(answer),
         _experiment(answer["job"]),
         *_changes(answer),
@@ -119,6 +126,11 @@ def summary(answer: ShownJob) -> list[str]:
         WITHDRAWING,
     ]
     return [sentence for sentence in sentences if sentence]
+
+
+def what_leaves(answer: ShownJob) -> list[str]:
+    """List all that the job can send (`daemon.job.posting.disclosures`)."""
+    return [row["text"] for row in answer.get("sends", ())]
 
 
 def _stored_hashes(answer: ShownJob) -> str:
@@ -140,7 +152,7 @@ def _experiment(job: dict[str, Any]) -> str:
 
 def _what_only_partners_get(answer: ShownJob) -> str:
     sentences = []
-    if sends_gradients(answer["job"]) and not answer.get("sums"):
+    if limits_gradients_to_partners(answer["job"]) and not answer.get("sums"):
         sentences.append(f"{ONLY_PARTNERS}.")
     if answer.get("mixes_with_all"):
         sentences.append("Up to 32 members that train are all partners of each other.")
@@ -149,14 +161,6 @@ def _what_only_partners_get(answer: ShownJob) -> str:
         if not answer.get("sums"):
             sentences.append(SLICES)
     return " ".join(sentences)
-
-
-def _optimizer(job: dict[str, Any]) -> str:
-    """Say which optimizer settings are sent to the others (`daemon.job.scripts.optimizers`)."""
-    if job["model"]["name"] != "script" or not _trains(job):
-        return ""
-    learnt = "their values" if job["privacy"]["mechanism"] == "none" else "their names"
-    return f"If settings of your optimizer differ from the leader's, the recipients get {learnt}."
 
 
 def _trains(job: dict[str, Any]) -> bool:
@@ -245,9 +249,12 @@ def _figures_of_site(job: dict[str, Any]) -> str:
         # Peers send a rounded number of records. The exact number is sent if models are weighted by
         # it, and in a study.
         is_exact = job["algorithm"]["weighting"] == "samples" or _expected_sites(job)
-        figures.append(
-            "how many records you have" if is_exact else "about how many records you have"
-        )
+        if is_exact:
+            figures.append("how many records you have")
+        elif job["model"]["name"] == "script":  # a later run may weight the owners, unasked
+            figures.append("about how many records you have, or exactly if a run weights by that")
+        else:
+            figures.append("about how many records you have")
     # An intercept for each site shows that site's level of the outcome. A Cox regression has no
     # intercept.
     has_intercept = statistics.get("regression", "none") not in ("none", "cox")
@@ -312,9 +319,7 @@ def _changes(answer: ShownJob) -> list[str]:
     elif sentences and "seed" not in change_by_key:  # a new seed means that the study is repeated
         sentences[-1] += " The question, columns and settings for privacy are the same."
     else:
-        sentences.append(
-            "The study is run again, with the same question, columns and settings for privacy."
-        )
+        sentences.append(REPEATS[noun_of(answer["job"])])
     return sentences
 
 
@@ -329,7 +334,9 @@ def _use_of_data(answer: ShownJob) -> str:
     used = [name for name, column in columns.items() if column.get("kind") not in UNSEEN]
     outcomes = [name for name in used if columns[name].get("predict")]
     inputs = [name for name in used if name not in (*outcomes, *answer.get("unmeasured", ()))]
-    text = f"It uses {answer['private_data'] or 'your data'}"
+    is_script = answer["job"]["model"]["name"] == "script"
+    source = data_in_words(answer) if is_script else answer["private_data"]
+    text = f"It uses {source or 'your data'}"
     if outcomes and inputs and _trains(answer["job"]):
         text += f" to predict {_listed(outcomes)} from {_listed(inputs)}"
     elif outcomes and inputs:

@@ -94,7 +94,7 @@ def headline(node: Node, job: LocalJob) -> Headline:
 
 def _most_important(node: Node, job: LocalJob) -> Headline:
     if withdrawal := own_withdrawal(job):
-        return Headline("quiet", withdrawal)
+        return Headline("attention" if job.board.has_offer_since_decline else "quiet", withdrawal)
     if abandonment := abandoned(job):
         return Headline("attention", abandonment)
     state_headline = _headline_without_collapse(node, job)

@@ -23,6 +23,12 @@ def own_withdrawal(job: LocalJob) -> Message | None:
     kind = job.board.withdrawal
     if not kind:
         return None
+    if job.board.has_offer_since_decline:
+        return Message(
+            "The leader offers a new script since this site has declined.",
+            "Your data are not used for it unless you approve it.",
+            Remedy("Read it: gossipctl job approve. To say no: gossipctl job decline.", page=""),
+        )
     verb = "declined" if kind == DECLINED else "withdrawn from"
     return Message(
         f"This site has {verb} the job.",

@@ -255,16 +255,39 @@ class ThresholdChoice(TypedDict):
     asked: Annotated[int, "the threshold in records, for `least_records` of job.approve"]
 
 
+class CodeLine(TypedDict):
+    """A line of the code that a job brings or offers."""
+
+    sign: Annotated[str, "'+' if it is new since the last approval, '-' if it is removed, else ' '"]
+    text: Annotated[str, "the line"]
+
+
+class CodeFile(TypedDict):
+    """A file of that code, with all its lines and those that were removed."""
+
+    heading: Annotated[str, "its name, and what has become of it"]
+    lines: Annotated[list[CodeLine], "in their order"]
+
+
+class CodeListing(TypedDict):
+    """The code that a job brings or offers."""
+
+    files: Annotated[list[CodeFile], "the one that runs comes first"]
+    notes: Annotated[list[str], "its risk, and what it can do; the items of a list are indented"]
+
+
 class StudyTerms(TypedDict):
     """What an owner reads before approving a study."""
 
     question: Annotated[str, "what the owner is asked"]
     changes: Annotated[list[str], "what differs from the last approved version"]
     summary: Annotated[list[str], "the terms in a few sentences"]
+    sends: Annotated[list[str], "all that can leave this machine"]
     warnings: Annotated[list[str], "what the owner must not miss"]
     threshold: Annotated[ThresholdChoice | None, "null unless a lower one is asked for"]
     parts: Annotated[list[TermsPart], "all details"]
     code: Annotated[str | None, "the code that the job brings, with what it can do"]
+    listing: Annotated[CodeListing | None, "the same line by line, with its changes"]
 
 
 class ReviewedTerms(StudyTerms):

@@ -13,7 +13,10 @@ from gossipd.script.runs.credentials import without_credentials
 from gossipd_study.report.document import Block, Paragraph, Table
 from gossipd_study.report.facts import Facts
 
-TOO_GOOD = "That score is too good, because it has chosen the model."
+OPTIMISTIC = (
+    "That score is optimistic: the model was chosen for scoring best on these same records. Expect"
+    " a worse score on new ones."
+)
 
 
 def script_run(facts: Facts) -> list[Block]:
@@ -30,7 +33,7 @@ def script_run(facts: Facts) -> list[Block]:
         blocks.append(Table(("metric", "last value at this site", "round"), rows))
         blocks += [Paragraph(warning, is_warning=True) for warning in run["warnings"]]
     if best := run.get("best"):
-        blocks.append(Paragraph(f"The best model is that of {best_in_words(best)}. {TOO_GOOD}"))
+        blocks.append(Paragraph(f"The best model is that of {best_in_words(best)}. {OPTIMISTIC}"))
     # The table of runs shows its owner a value that only might be a credential. A report must not.
     if config := without_credentials(run.get("config", {}), is_config=True):
         values = [(key, json.dumps(value, ensure_ascii=False)) for key, value in config.items()]

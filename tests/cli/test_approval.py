@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from cli.control.approval import code_for_screen
 from cli.peer.approval import _watch_job
 from daemon.advice.consent import code_to_read
 from gossipd.client import Target
@@ -183,3 +184,19 @@ def test_the_flag_counts_once_and_gives_no_more_away(daemon, waiting, capsys, an
     _watch_job(waiting, approves=True, asks=False)
     assert reason in capsys.readouterr().out
     assert "job.approve" not in [method for method, _ in daemon.calls]
+
+
+def test_on_a_terminal_each_part_of_a_changed_line_has_its_sign_and_colour(monkeypatch):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", "16")
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    rows = code_for_screen("net.py:\n- old\n+ 0123456789\x1b\n  0123456789+ x").split("\n  ")
+    assert rows == [
+        "net.py:",
+        "\x1b[31m- old\x1b[0m",
+        "\x1b[32m+ 0123456789\x1b[0m",
+        "\x1b[32m+ … \\x1b\x1b[0m",
+        "  0123456789",
+        "  … + x",
+    ]

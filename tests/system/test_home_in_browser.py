@@ -11,7 +11,7 @@ import pytest
 
 from gossipd.launch import module_command
 from gossipd_study.home.directories import directory_id
-from tests.system.browser import browser
+from tests.system.browser import Window, browser, picture
 from tests.system.changes_of_mind import home
 from tests.system.owner import owner
 from tests.system.test_study_in_browser import patients, table
@@ -201,3 +201,20 @@ def test_behind_ssh_a_further_study_names_its_tunnel_and_a_damaged_one_is_listed
     site.click("#confirm")
     site.reach("start")
     assert urlsplit(site.page.url).port == port
+
+
+def test_a_second_tab_promises_nothing_about_a_deleted_study(sites):
+    north = sites("North")
+    found(north, "Hearts", ["South"])
+    with north.page.context.expect_page() as opened:
+        north.page.evaluate("open(location.href)")
+    second_tab = opened.value
+    second_tab.wait_for_selector("[data-step=wait]")
+    north.go_home()
+    home.ask_to_delete(north, "Hearts")
+    north.confirm()
+    second_tab.wait_for_selector("#connection:has-text('link has ended')")
+    text = second_tab.inner_text("body")
+    assert "If you have deleted this study, you can close the page" in text
+    assert "is lost" not in text
+    picture(Window(second_tab), "second-tab")

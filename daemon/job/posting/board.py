@@ -32,12 +32,13 @@ from daemon.job.state.messages import MAX_VERSION, JobOffer, Proof
 from gossipd.messages import Message
 from learner.job.data_sources import OWN, is_local, is_public
 from learner.job.reading import job_from_json
-from learner.job.reasons import CODE
+from learner.job.reasons import CODE, DECLINED
 from learner.job.settings import Job
 from learner.metadata.totals import asked_threshold, has_totals
 from learner.schema import SchemaError
 
 RESTORED = "this site was restored from a backup or snapshot"
+NEW_OFFER = "the leader offers a new script since this site has declined"
 
 
 class JobRejected(ValueError):
@@ -91,6 +92,7 @@ class JobBoard:
         self.changed_records: dict[str, str] = {}
         # "declined" or "withdrawn" if the owner takes no part in the job (`withdrawals`); else ''.
         self.withdrawal = ""
+        self.declined_offer: str | None = None  # the hash of the script that was offered then
         # True if the peer was restored from a backup, and the owner has not approved the job since.
         self.is_restored = False
         self.own_run = ""  # the run that this peer's owner submitted last; its code is trusted
@@ -222,11 +224,22 @@ class JobBoard:
     def unapproved(self) -> str:
         """Why the current job waits for this peer's owner, or ''."""
         posted = self.posted
+        if self.has_offer_since_decline:
+            return NEW_OFFER
         if posted is not None and self.withdrawal:
             return f"this site has {self.withdrawal}, and takes no part in {posted.job.name}"
         if posted is None or self._is_outside():
             return ""
         return self._why_job_waits(posted) or self.changed_records.get(posted.run, "")
+
+    @property
+    def has_offer_since_decline(self) -> bool:
+        """Whether the owner has declined, and the leader now offers a script that the owner has not
+        answered. The owner still takes no part, but is asked again."""
+        posted = self.posted
+        if posted is None or self.withdrawal != DECLINED or not self.has_unread_offer(posted):
+            return False
+        return self.declined_offer not in (None, posted.job.experiment.script)
 
     @property
     def waits_only_for_records(self) -> bool:

@@ -38,8 +38,8 @@ class LeftOut:
         for peer in with_coming_script(self._notices, self._board.posted.run):
             if sentences.get(peer) == reasons.TEXTS[reasons.NO_SCRIPT]:
                 sentences[peer] = reasons.SCRIPT_STARTS
-        for peer, kind in self._local.progress.withdrawals.items():
-            sentences[peer] = reasons.TEXTS[kind]
+        for peer, code in withdrawal_codes(self._local, self._notices).items():
+            sentences[peer] = reasons.TEXTS[code]
         return sentences
 
     def slow(self) -> dict[str, str]:
@@ -88,6 +88,8 @@ class LeftOut:
         """Return the code of the reason why this peer does not train; '' if it does."""
         progress = self._local.progress
         posted = self._board.posted
+        if self._board.has_offer_since_decline:
+            return reasons.ASKED_AGAIN
         if progress.state is State.PAUSED and self._local.paused:
             return reasons.PAUSED
         # In a stall, training makes no progress. `is_skipped` says that the others go on meanwhile.
@@ -102,6 +104,15 @@ class LeftOut:
         if is_starting and posted is not None and posted.job.model.base:
             return reasons.PREPARING  # a pretrained model takes long to fetch and apply
         return DEFAULT_REASONS.get(progress.state, "")
+
+
+def withdrawal_codes(local: LocalPeer, notices: Notices) -> dict[str, str]:
+    """Return the reason code of each member that has declined or withdrawn, for the current run."""
+    codes = notices.read(REASON, local.progress.run)
+    return {
+        peer: reasons.ASKED_AGAIN if codes.get(peer) == reasons.ASKED_AGAIN else kind
+        for peer, kind in local.progress.withdrawals.items()
+    }
 
 
 def with_coming_script(notices: Notices, run: str) -> set[str]:

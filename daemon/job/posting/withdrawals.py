@@ -6,6 +6,8 @@ word that the other owners see.
 Rules kept here:
 - a withdrawal holds for all versions of the job, whatever the settings, until the owner approves
   the job expressly. Submitting a job does not count as such an approval;
+- a decline answers the script that is offered at that time. The owner is asked about a new one, and
+  the others read that it has no answer yet;
 - a withdrawal is a file in the job's folder, so that it can be made while no daemon runs, and
   survives a damaged database;
 - a withdrawal takes effect before it is stored, so a full disk does not keep an owner from
@@ -17,6 +19,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import json
 import logging
 import math
 from collections.abc import Iterator
@@ -41,6 +44,7 @@ from overlay.transfer.data_link import FetchFailed
 log = logging.getLogger("gossipd")
 
 FILE = "withdrawal"
+DECLINED_OFFER_KEY = "declined offer"  # where the store has `JobBoard.declined_offer`, as JSON
 # How often an announcement that was not possible is tried again. A wrong clock prevents it, and no
 # event says when a person has corrected the clock.
 RETRY_S = 60.0
@@ -65,11 +69,13 @@ class Withdrawals:
         # The other members' requests that are being served; see `serving`.
         self._requests: set[trio.CancelScope] = set()
         board.withdrawal = _read_kind(self._file)
+        board.declined_offer = json.loads(local.store.get(DECLINED_OFFER_KEY, "null"))
         self._collect()
 
     def begin(self, kind: str) -> None:
         """Withdraw from the job. Raises OSError."""
         self._board.withdrawal = kind
+        self._board.declined_offer = None  # `_update` fills in the current one
         self.cancel_requests()
         self._update()
         make_private_folder(self._file.parent)
@@ -146,7 +152,16 @@ class Withdrawals:
         """Whether this peer's newest notice has its owner's decision."""
         return self._notices.is_published(WITHDRAWAL, self._board.withdrawal)
 
+    def _note_declined_offer(self) -> None:
+        """Remember which script a decline has answered, unless that is known already."""
+        board = self._board
+        if board.withdrawal == DECLINED and board.declined_offer is None and board.posted:
+            board.declined_offer = board.posted.job.experiment.script
+            self._local.remember({DECLINED_OFFER_KEY: json.dumps(board.declined_offer)})
+            self._local.touch()
+
     def _update(self) -> None:
+        self._note_declined_offer()
         # Neighbours would take the notice for a forgery in two cases, so do not announce then:
         # - this peer signs it, and later joins their network. So wait until it has a job, after
         #   which it joins no other network;

@@ -33,6 +33,7 @@ import trio
 
 from daemon.job.life import Activity, State
 from daemon.job.posting.final_models import FinalModels
+from daemon.job.posting.left_out import withdrawal_codes
 from daemon.job.posting.notices import Notices
 from daemon.job.scripts.scores import SharedScores
 from daemon.job.state import mixed_rounds
@@ -334,7 +335,7 @@ class RunOwners:
 
     def _current_reasons(self) -> dict[str, str]:
         """Return, by member, why it does not train now, in words."""
-        codes = self._notices.read(REASON, self._run) | dict(self._local.progress.withdrawals)
+        codes = self._notices.read(REASON, self._run) | withdrawal_codes(self._local, self._notices)
         return {peer: reasons.text_of(code, ()) for peer, code in codes.items()}
 
     def _update(self, peers: set[str]) -> None:

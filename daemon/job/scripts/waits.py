@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 
 from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
-from daemon.job.posting.left_out import with_coming_script
+from daemon.job.posting.left_out import with_coming_script, withdrawal_codes
 from daemon.job.posting.notices import Notices
 from daemon.job.scripts.errors import ScriptErrors
 from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
@@ -165,7 +165,7 @@ class ScriptWaits:
         if not local.overlay.members.is_live(peer):
             sentence = f"{name} is offline; {START_AGAIN}"
             return f"{sentence}; or {TAKE_OVER}" if peer == self._leader() else sentence
-        code = local.progress.withdrawals.get(peer)
+        code = withdrawal_codes(local, self._notices).get(peer)
         if code is not None:
             return f"{name} takes no part: {reasons.TEXTS[code]}"
         code = self._notices.read(REASON, local.progress.run).get(peer)

@@ -11,7 +11,7 @@ from typing import Annotated, cast
 
 from daemon.advice import consent, roster, secure_sums
 from daemon.advice.budgets import of_new_run
-from daemon.advice.finding import Headline
+from daemon.advice.finding import Headline, as_sentences
 from daemon.advice.headline import headline
 from daemon.advice.job_checks import data_cautions
 from daemon.advice.network_checks import lost_relays
@@ -109,7 +109,7 @@ async def status(node: Node, job: LocalJob, /) -> StepStatus:
     of_totals = job.extension.stage().waits_for if step == "train" else ()
     may_post = is_author and posted is not None and may_post_again(job)
     may_begin = may_post and roster.could_begin(job, left_out)
-    may_refuse = bool(posted or invited) and not job.board.withdrawal
+    may_refuse = bool(posted or invited) and not _has_said_no(job)
     is_undecided = posted is None or step == "data" or job.local.is_outside
     has_agreed = not (is_undecided or job.board.unapproved)
     has_data = job.config.learner.enabled or not job.id
@@ -117,7 +117,8 @@ async def status(node: Node, job: LocalJob, /) -> StepStatus:
     is_under_way = step in ("approve", "wait", "train")
     is_abandoned = abandoned(job) is not None
     top = _headline(node, job, step)
-    message = top.message.for_page()
+    # The page's wording is for studies. The owner of a script reads what the terminal says.
+    message = top.message if _has_script_runs(job) else top.message.for_page()
     return {
         "step": step,
         "role": "" if step == "start" else "founder" if is_author else "partner",
@@ -158,6 +159,15 @@ async def status(node: Node, job: LocalJob, /) -> StepStatus:
     }
 
 
+def _has_script_runs(job: LocalJob) -> bool:
+    return job.posted is not None and is_in_table(job.posted.job)
+
+
+def _has_said_no(job: LocalJob) -> bool:
+    """Whether the owner has declined or withdrawn, and is not asked again."""
+    return bool(job.board.withdrawal) and not job.board.has_offer_since_decline
+
+
 def _withdrawal(node: Node, job: LocalJob) -> PageWithdrawal | None:
     """Describe the owner's withdrawal, with the keys of job.withdraw; None if there is none."""
     if not job.board.withdrawal:
@@ -190,7 +200,7 @@ def _step(node: Node, job: LocalJob) -> str:
         return state.step
     if state.chosen is not None and takes_data(job):
         return "match" if posted or state.invited else state.step
-    if job.board.withdrawal:
+    if _has_said_no(job):
         return "withdrawn"
     if posted is None:
         return "data" if state.invited else "wait" if job.authors.own_objection() else "start"
@@ -218,12 +228,15 @@ def _step(node: Node, job: LocalJob) -> str:
 def _headline(node: Node, job: LocalJob, step: str) -> Headline:
     """Return the job's headline, or what the page says in its place at this step."""
     state = job.local.progress.state
+    noun = "job" if _has_script_runs(job) else "study"
     if step in OWN_STEP_HEADLINES:
         return Headline("quiet", Message(OWN_STEP_HEADLINES[step]))
     if step == "withdrawn" or job.local.is_outside or abandoned(job):
         return headline(node, job)
     if step == "approve":
-        return Headline("attention", Message("The study waits for your approval.", _why_again(job)))
+        return Headline(
+            "attention", Message(f"The {noun} waits for your approval.", _why_again(job))
+        )
     own = [
         site.state for site in job.local.progress.start.roster if site.peer == node.overlay.my_id
     ]
@@ -233,7 +246,7 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
         and job.board.approval.run == job.run
     ):
         # The supervisor has yet to notice.
-        return Headline("quiet", Message("You have approved the study."))
+        return Headline("quiet", Message(f"You have approved the {noun}."))
     if step != "answer" and (lost := lost_relays(node)):
         return Headline("attention", lost)
     usual = headline(node, job)
@@ -242,7 +255,7 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
             "quiet", Message("This site waits for the study to arrive from the others.")
         )
     if step == "answer" and usual.tone == "quiet" and not state.is_finished:
-        return Headline("good", Message("The study is finished."))  # its learner is loading again
+        return Headline("good", Message(f"The {noun} is finished."))  # its learner is loading again
     is_idle = usual.tone == "quiet" and state not in (State.PAUSED, State.STOPPED)
     awaited = roster.awaited_sites(job)
     if step == "wait" and awaited and (is_idle or usual.message.for_page() == awaited.for_page()):
@@ -284,6 +297,10 @@ def _why_again(job: LocalJob) -> str:
         )
     if job.board.is_restored:
         return "This site was restored from a backup or snapshot, so you are asked again."
+    if job.board.has_offer_since_decline:
+        return "You have declined before, and the leader now offers a new script."
+    if _has_script_runs(job):
+        return as_sentences(Message(job.board.unapproved)).text
     approved = job.board.approval.job
     if approved is None or job.posted is None:
         return ""
@@ -384,7 +401,7 @@ async def approval(
     is_whole = again or bool(answer["unapproved"])
     if is_whole and answer["code"] and answer["code"]["text"] is None:
         problem = answer["code"]["script"]["problem"] if "script" in answer["code"] else ""
-        raise refused(problem or "The study's code has not arrived yet. Try again in a minute.")
+        raise refused(problem or "The code has not arrived yet. Try again in a minute.")
     if takes_data(job):
         answer["unmeasured"] = sorted({*answer["unmeasured"], *steps_of(node).state.empty})
     if not answer["unapproved"]:

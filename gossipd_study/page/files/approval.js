@@ -1,26 +1,28 @@
 // The approval: who gets what, then the folded details. It approves the run, data, code and members that it shows, and
 // no later ones.
 
+import { codeListing } from "./code-listing.js";
 import { daemon } from "./daemon.js";
 import { ask } from "./dialogs.js";
 import { facts, folded, h, list, notes } from "./elements.js";
 import { field } from "./forms.js";
-import { capital } from "./words.js";
+import { capital, shownJob } from "./words.js";
 
 // Paper has no folds.
 addEventListener("beforeprint", () => document.querySelectorAll(".terms details").forEach((details) => (details.open = true)));
 
-export function risks({ changes, summary, warnings }) {
-  const changed = changes.length > 0 && h(".note.stack.close.changes", h("h2", "What has changed"), list(changes));
-  return [changed, notes(warnings, "attention"), summary.length > 0 && h(".note.stack.close", h("h2", "Who gets what"), list(summary))];
+export function risks({ changes, summary, sends, warnings }) {
+  const box = (selector, title, lines) => lines.length > 0 && h(`.note.stack.close${selector}`, h("h2", title), list(lines));
+  return [box(".changes", "What has changed", changes), notes(warnings, "attention"), box("", "Who gets what", summary), box(".sends", "What can leave this computer", sends)];
 }
 
-export function terms({ changes, summary, warnings, parts, code }) {
+export function terms(approval) {
+  const { summary, parts, listing } = approval;
   const part = ({ title, lines }) => h("section.stack.close", h("h3", title), facts(lines.map(({ label, text }) => [capital(label), text])));
   return h(
     ".stack.terms",
-    risks({ changes, summary, warnings }),
-    code && h("pre.wraps", { tabIndex: 0 }, code),
+    risks(approval),
+    listing && codeListing(listing),
     summary.length ? folded("All details", parts.map(part)) : [h("h2", "Who takes part"), parts.map(part)],
     h(".row", h("button.plain", { onclick: () => print() }, "Print or save for your data protection officer")),
   );
@@ -46,5 +48,5 @@ export async function approve(afterwards) {
 }
 
 export async function showTerms() {
-  ask({ title: "The study's terms", content: terms(await daemon.call("steps.approval", { again: true })) });
+  ask({ title: `The ${shownJob.noun}'s terms`, content: terms(await daemon.call("steps.approval", { again: true })) });
 }

@@ -1,9 +1,13 @@
 // The connection to the daemon: JSON-RPC over a websocket that is opened again when it breaks, and files over HTTP.
 
+import { shownJob } from "./words.js";
+
 const TRIES_MS = [300, 500, 1000, 2000];
 const REFUSALS = 3; // in a row; a daemon that is just starting or stopping causes one, too
-const ENDED = "This page's link has ended. Open gossipd again, as you did at first, for a new page. Nothing is lost.";
-const AWAY = "gossipd does not answer. If it was stopped, open it again as you did at first. Nothing is lost.";
+// Without its daemon, a page cannot tell a stop from a deletion. So it promises nothing that a deletion would break.
+const ifDeleted = () => `If you have deleted this ${shownJob.noun}, you can close the page.`;
+const ended = () => `This page's link has ended. ${ifDeleted()} Otherwise open gossipd again, as you did at first, for a new page.`;
+const away = () => `gossipd does not answer. ${ifDeleted()} If it was only stopped, open it again as you did at first.`;
 const NOT_CONNECTED = "The connection to gossipd was lost. Try again when it is back.";
 const LOOPBACK = /^(127\.0\.0\.1|localhost|\[::1\]):\d+$/;
 
@@ -25,7 +29,7 @@ class Daemon {
     if (code) await this.beginSession(code);
     this.session = JSON.parse(sessionStorage.getItem("session") || "null");
     if (this.session) this.connect();
-    else this.onLost(ENDED);
+    else this.onLost(ended());
   }
 
   // A link from the home page says where that is, and what the owner wants to `begin`. The home token stays in
@@ -80,8 +84,8 @@ class Daemon {
     // A browser does not say why a websocket failed. If the page's server answers, the job or the token is void.
     const answers = await fetch("icon.svg").then((reply) => reply.ok, () => false);
     this.refusals = answers ? this.refusals + 1 : 0;
-    if (this.refusals > REFUSALS) return this.job ? location.replace(location.pathname) : this.onLost(ENDED);
-    if (!answers) this.onLost(AWAY);
+    if (this.refusals > REFUSALS) return this.job ? location.replace(location.pathname) : this.onLost(ended());
+    if (!answers) this.onLost(away());
     setTimeout(() => this.connect(), TRIES_MS[Math.min(this.failures++, TRIES_MS.length - 1)]);
   }
 

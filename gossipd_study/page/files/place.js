@@ -21,7 +21,7 @@ export function whereFilesGo() {
 export function howToResume() {
   const command = daemon.session?.command;
   const cause = `gossipd ends when ${computer()} restarts, and on some computers when you log ` +
-    "out. It does not start again by itself. Nothing is lost, but the other sites may wait.";
+    "out. That deletes nothing, but gossipd does not start again by itself, and others may wait.";
   const remedy = command
     ? "To go on, type this into a terminal there. Keep a note of it:"
     : "To go on, open gossipd there as you did at first. Your invitation says how.";

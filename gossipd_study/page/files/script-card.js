@@ -24,7 +24,8 @@ import { plural } from "./words.js";
  */
 
 const NO_MODEL = "No model of this run is stored here.";
-const TOO_GOOD = "It is too good, because it has chosen the model.";
+const OPTIMISTIC = "This score is optimistic: the model was chosen for scoring best on " +
+  "these same records. Expect a worse score on new ones.";
 const PENDING = "An owner has not told all its rounds yet, so the run may be incomplete";
 
 export class RunCard {
@@ -141,7 +142,7 @@ function drawBest(best, isFinished) {
   const score = `${best.metric} ${scoreText(best.score)}`;
   return [
     h("p", h("strong", `${title}: `), `round ${best.round}${among}, with ${score}.`),
-    h("p.quiet", `This is the mean on the records of ${best.owners.join(", ")}. ${TOO_GOOD}`),
+    h("p.quiet", `This is the mean on the records of ${best.owners.join(", ")}. ${OPTIMISTIC}`),
   ];
 }
 

@@ -5,14 +5,14 @@ import { ask } from "./dialogs.js";
 import { $, badge, fill, h, live, setText } from "./elements.js";
 import { select } from "./forms.js";
 import { howToResume } from "./place.js";
-import { asSentence } from "./words.js";
+import { asSentence, shownJob } from "./words.js";
 
 const STATUS_MS = 2000;
 const SOON_MS = 200;
 const LONGEST_PAUSE_MS = 5000;
 const LATE_MS = 10_000;
 const LATE = "gossipd has not answered for a while, so this page is out of date. If that lasts, tell your IT department.";
-const STOPPED = "gossipd has stopped, and you can close this page. When you open gossipd again as you did at first (see your invitation or the tutorial), your study goes on where it was.";
+const STOPPED = "gossipd has stopped, and you can close this page. When you open gossipd again as you did at first (see your invitation or the tutorial), it goes on where it was.";
 const HOME = "All studies";
 const VIEWS = { Study: "./", Operations: "operations.html" };
 
@@ -71,8 +71,9 @@ export function startView(view, { onStatus, onOpen, onEvent, isOfUser = false })
     const [status, { jobs }] = await Promise.all(calls);
     const shown = jobs.findIndex((job) => job.run === status.job?.run);
     const choices = jobs.map((job) => [job.job || job.name, job.name + (job.withdrawal ? ` (${job.withdrawal})` : job.unapproved ? " (waits for you)" : "")]);
-    who.show(status.job ? status.name : "", choices, choices[shown]?.[0]);
     firstTab = jobs[shown]?.has_run_table ? "Runs" : "Study";
+    shownJob.noun = jobs[shown]?.has_run_table ? "job" : "study";
+    who.show(status.job ? status.name : "", choices, choices[shown]?.[0]);
     setText(links[0], firstTab);
     await onStatus(status, jobs[shown]);
     warn("");
@@ -114,13 +115,13 @@ function identity(name, jobs, shown) {
     h("strong", "gossipd"),
     h("span.quiet", { id: "who" }, name),
     daemon.session?.read_only && badge("Read-only"),
-    jobs.length > 1 && select({ id: "shown-job", "aria-label": "Shown study", value: shown, onchange }, jobs),
+    jobs.length > 1 && select({ id: "shown-job", "aria-label": `Shown ${shownJob.noun}`, value: shown, onchange }, jobs),
   ];
 }
 
 function askToStop() {
   const text = "Nothing is lost, but the other sites may have to wait until you open gossipd again. " +
-    `Stopping withdraws nothing: a study that you have approved then goes on. To end your approval, choose Withdraw under ${firstTab}. ` +
+    `Stopping withdraws nothing: a ${shownJob.noun} that you have approved then goes on. To end your approval, choose Withdraw under ${firstTab}. ` +
     "You need not stop it to close this page: it works in the background. Studies with other sites go on: stop each on its own page.";
   const act = async () => {
     await daemon.call("node.stop").catch((error) => {

@@ -11,7 +11,7 @@ import { reachButton } from "./reach.js";
 import { otherDataChooser } from "./records.js";
 import { study } from "./study.js";
 import { refusalButton } from "./withdrawal.js";
-import { asTitle, capital, duration, listed } from "./words.js";
+import { asTitle, capital, duration, listed, shownJob } from "./words.js";
 
 const NOT_HERE_YET = ["not invited", "not joined"];
 const ON_THE_WAY = [...NOT_HERE_YET, "has not approved", "not linked", "not ready", "not shown", "not known", "not in the study"];
@@ -39,7 +39,7 @@ export function sitesStep() {
     const isTraining = status.step === "train";
     const join = entry && !entry.joined && (entry.job || (learner && entry.run));
     setText(above, status.study?.title ?? "");
-    setText(title, join ? "Your site does not take part in this study" : asTitle(status.sentence));
+    setText(title, join ? `Your site does not take part in this ${shownJob.noun}` : asTitle(status.sentence));
     setText(lead, join ? status.study.purpose : status.advice);
     progress.show(...(isTraining ? howFar(status, train, paused) : []));
     const isEarly = status.sites.some((site) => site.expected && NOT_HERE_YET.includes(site.state));
@@ -72,9 +72,9 @@ function howFar({ round, rounds, tone }, { left_s: left, features, state }, paus
 
 function remarkOn({ state, detail, expected, on_roster: isOnRoster }) {
   if (expected) return capital(detail);
-  if (isOnRoster || GONE.includes(state)) return "The study does not wait for this site.";
-  if (study.status.study.is_closed) return "It takes part only if the founder repeats the study with it, and the others approve.";
-  return "Not named in the study: it can train and get the model, but is in no total.";
+  if (isOnRoster || GONE.includes(state)) return `The ${shownJob.noun} does not wait for this site.`;
+  if (study.status.study.is_closed) return `It takes part only if the founder repeats the ${shownJob.noun} with it, and the others approve.`;
+  return `Not named in the ${shownJob.noun}: it can train and get the model, but is in no total.`;
 }
 
 export const listedSites = () => study.status.sites.map((site) => ({ ...site, remark: remarkOn(site), isInvited: Boolean(invitationOf(site.name)) }));
@@ -107,13 +107,13 @@ export function beginButton({ begin_without: without }) {
 // What an owner can also do when the study has its answer.
 export function laterActions(activity, can) {
   return [
-    can.repeat && h("button", { id: "repeat", onclick: askToRepeat }, "Repeat the study"),
+    can.repeat && h("button", { id: "repeat", onclick: askToRepeat }, `Repeat the ${shownJob.noun}`),
     can.amend && amendButton(),
     can.isMisfit && can.rematch && activity.button("Check the columns", () => study.act("steps.rematch"), { id: "rematch", look: "main" }),
     can.choose_data && otherDataChooser(activity, can.isMisfit && !can.rematch ? "main" : "plain"),
     can.invite && h("button.plain", { id: "invite-again", onclick: askToInvite }, "New invitation"),
     can.invite && reachButton(activity),
-    !daemon.isReadOnly && study.status.study && activity.button("The study's terms", showTerms, { id: "terms", look: "plain" }),
+    !daemon.isReadOnly && study.status.study && activity.button(`The ${shownJob.noun}'s terms`, showTerms, { id: "terms", look: "plain" }),
     refusalButton(activity),
   ];
 }
@@ -135,11 +135,11 @@ function askToRepeat() {
   const onchange = () => setText(warning, onMasks((study.status.withdrawal ? 0 : 1) + boxes.filter((box) => box.checked).length));
   onchange();
   const content = [
-    h("p", "The sites approve again, and the study runs anew on the data that they have chosen by then. Finished runs stay on every site's page."),
+    h("p", `The sites approve again, and the ${shownJob.noun} runs anew on the data that they have chosen by then. Finished runs stay on every site's page.`),
     boxes.length > 0 && h("fieldset.stack.close", { onchange }, h("legend", "With these sites"), boxes.map((box) => field(box.value, box))),
     warning,
   ];
   const add = others.filter((site) => !site.on_roster).map((site) => site.name);
   const act = () => study.act("steps.repeat", { add, shown, without: boxes.filter((box) => !box.checked).map((box) => box.value) });
-  ask({ title: "Repeat the study?", content, confirm: "Repeat", act });
+  ask({ title: `Repeat the ${shownJob.noun}?`, content, confirm: "Repeat", act });
 }

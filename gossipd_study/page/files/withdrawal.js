@@ -5,9 +5,9 @@ import { ask } from "./dialogs.js";
 import { h, list, notes } from "./elements.js";
 import { field } from "./forms.js";
 import { study } from "./study.js";
-import { listed } from "./words.js";
+import { listed, shownJob } from "./words.js";
 
-const LASTS = "Your data are not used for this study or its repeats, unless you approve it later.";
+const lasts = () => `Your data are not used for this ${shownJob.noun} or its repeats, unless you approve it later.`;
 const JOINS = "To tell them, this computer connects with your invitation, without any data.";
 
 const whatStays = (stays) => h("section.stack.close", h("h3", "What stays"), list(stays));
@@ -23,8 +23,8 @@ async function askToDecline() {
   const { copies, fingerprint } = await daemon.call("job.copies");
   const { box, content } = deletionChoice(hasJoined ? copies : []);
   ask({
-    title: "Decline this study?",
-    content: [h("p", `${LASTS} The other sites read that you have declined.`), !hasJoined && h("p", JOINS), content],
+    title: `Decline this ${shownJob.noun}?`,
+    content: [h("p", `${lasts()} The other sites read that you have declined.`), !hasJoined && h("p", JOINS), content],
     confirm: "Decline",
     act: () => study.act("steps.decline", { delete: box.checked, shown: fingerprint }),
   });
@@ -38,9 +38,9 @@ async function askToWithdraw() {
     await study.refresh();
     if (warning) ask({ title: "You have withdrawn", content: notes([warning], "attention") });
   };
-  const text = `This ends your approval at once. ${LASTS} The other sites read that you have withdrawn.`;
-  const reminder = study.status.step === "answer" && h("p.note", "The answer and its downloads stay on this page, under “Runs of this study”.");
-  ask({ title: "Withdraw from this study?", content: [h("p", text), reminder, content, whatStays(stays)], confirm: "Withdraw", act });
+  const text = `This ends your approval at once. ${lasts()} The other sites read that you have withdrawn.`;
+  const reminder = study.status.step === "answer" && !study.status.study.has_run_table && h("p.note", "The answer and its downloads stay on this page, under “Runs of this study”.");
+  ask({ title: `Withdraw from this ${shownJob.noun}?`, content: [h("p", text), reminder, content, whatStays(stays)], confirm: "Withdraw", act });
 }
 
 export function askToDelete({ copies, stays, fingerprint }) {

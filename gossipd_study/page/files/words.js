@@ -6,6 +6,9 @@ export function percent(share) {
   return share > 1.001 ? share.toFixed(1) : `${(100 * share).toFixed(1)} %`;
 }
 
+// What the texts call the shown job: "job" if scripts train it. The shell sets it with each status.
+export const shownJob = { noun: "study" };
+
 export const clock = (at) => new Date(1000 * at).toLocaleTimeString();
 export const plural = (count, thing) => `${count} ${thing}${count === 1 ? "" : "s"}`;
 

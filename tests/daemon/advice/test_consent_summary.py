@@ -8,6 +8,7 @@ import pytest
 from cli.control.approval import in_short
 from daemon.advice.invitation import mail
 from daemon.advice.secure_sums import promises
+from daemon.api.job.posting import disclosed
 from gossipd_study.api.steps.approval import view_of
 from gossipd_study.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
@@ -18,6 +19,7 @@ from learner.schema import as_table
 
 SITES = ("Cleveland", "Budapest", "Zurich")
 MAX_WORDS = 200  # about a minute of reading
+MAX_LISTED_WORDS = 70  # in the list of what can leave, which follows
 
 
 def drafted(folder):
@@ -57,6 +59,7 @@ def shown(job, **more):
         "author_name": SITES[0],
         "private_data": "ward.csv",
         "totals": revealed(job),
+        "sends": disclosed(job),
         "sums": sums if job.privacy.secure_aggregation else None,
         **more,
     }
@@ -71,7 +74,10 @@ def test_typical_approvals_are_short_and_the_same_in_both_places(job):
     for name, study in typical_studies(job).items():
         terminal = in_short(shown(study))
         page = view_of(shown(study), 2)
-        assert len(terminal.split()) <= MAX_WORDS, name
+        sentences, listed = terminal.split("What can leave this machine:")
+        assert len(sentences.split()) <= MAX_WORDS, name
+        assert len(listed.split()) <= MAX_LISTED_WORDS, name
+        assert page["sends"] == listed.split("\n- ")[1:]
         assert all(sentence in terminal for sentence in page["warnings"] + page["summary"])
         assert "never" not in terminal
         assert "never sends" not in str(page)

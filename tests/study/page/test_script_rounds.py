@@ -29,7 +29,7 @@ console.log(JSON.stringify([drawn("accuracy"), drawn("train_loss")]));
     ],
 )
 def test_a_round_without_a_partner_has_only_its_training_loss(tmp_path, rounds, drawn):
-    for name in ("script-rounds.js", "script-record.js", "daemon.js"):
+    for name in ("script-rounds.js", "script-record.js", "daemon.js", "words.js"):
         shutil.copy(FILES / name, tmp_path)
     (tmp_path / "package.json").write_text('{"type": "module"}')
     (tmp_path / "program.js").write_text(PROGRAM)
