@@ -77,7 +77,7 @@ def test_a_drafted_study_has_one_answer_although_a_site_is_killed(year):
     # Without a model and without a crash, the statistics are the same.
     text = re.sub(r"(?m)^(evaluation|only) = .*", "", job.read_text())
     job.write_text(text.replace("\n[statistics]", "\n[statistics]\nonly = true\n"))
-    year.ctl("North", "job", "submit", job)
+    year.ctl("North", "job", "submit", "--replace", job)
     year.approve_in_turn()
     second = answer_of(year)
     assert second["regression"] == first["regression"] != []
