@@ -80,7 +80,7 @@ class Desk:
         alice = self.peers["alice"]
         count = len(self.peers) - 1
         wait_until(lambda: len(alice.call("node.status")["neighbours"]) == count, LIMIT_S, "links")
-        alice.call("job.submit", job=JOB | sections)
+        alice.call("job.submit", job=JOB | sections, replace=True)
 
     def give_script(self, name):
         (self.folder / name / "parts").mkdir(parents=True, exist_ok=True)
