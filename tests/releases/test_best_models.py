@@ -12,7 +12,7 @@ from learner.metadata.checkpoint_metadata import read_metadata
 from learner.metadata.model_figures import EXPORTED
 from tests.releases.answers import comparable
 from tests.releases.networks import Network, outcome_of, stop
-from tests.releases.programs import RELEASES, TODAY, unexplained
+from tests.releases.programs import RELEASES, TODAY, beside_today, unexplained
 from tests.releases.test_studies import LIMIT_S, prefix_of
 from tests.system.waiting import wait_until
 
@@ -119,7 +119,10 @@ def test_a_finished_run_keeps_its_best_model(network, commit):
     assert not unexplained("best", commit, *comparable(status, best_at(peers[0])))
     assert exported(network, "ann", TODAY) == export
     # One script keeps its copy of gossipd.
-    scripts = [network.script(peers[0], TODAY, "ann"), network.script(peers[1], commit, "bob")]
+    scripts = [
+        network.script(peers[0], TODAY, "ann"),
+        network.script(peers[1], beside_today(commit), "bob"),
+    ]
     check_ends(scripts, steps=0)
 
 
@@ -133,7 +136,7 @@ def test_a_model_from_before_the_upgrade_stays_the_best(network, commit, upgrade
     stop(*(peer.process for peer in peers))
     stop(*scripts)
 
-    programs = {name: TODAY if name in upgraded else commit for name in OWNERS}
+    programs = {name: TODAY if name in upgraded else beside_today(commit) for name in OWNERS}
     peers = [network.daemon(name, programs[name]) for name in OWNERS]
     scripts = [network.script(peer, programs[peer.name], peer.name) for peer in peers]
     check_ends(scripts, steps=len(range(STOPS_IN, ROUNDS + 1)))

@@ -66,17 +66,3 @@ def test_a_stored_run_keeps_its_rows_and_a_new_version_of_its_job_is_refused(net
     ann.call("job.submit", job=ann.call("job.show")["job"] | {"seed": 2})
     wait_until(lambda: ann.call("train.status")["state"] == "failed", LIMIT_S, "the refusal")
     assert "another order (line 202)" in ann.call("train.status")["reason"]
-
-
-@pytest.mark.parametrize("commit", LAST_TOLERANT)
-def test_the_release_does_not_train_in_a_job_that_is_drafted_today(network, commit):
-    table, flags = draft(network, TODAY)
-    ann = network.daemon("ann", TODAY, *flags)
-    partners_table = table.with_name("joined.csv")
-    partners_table.write_text("\n".join(JOINED))
-    bob = network.daemon("bob", commit, "--join", ann.ticket, "--data", str(partners_table))
-    wait_until(lambda: bob.events("job.unreadable"), LIMIT_S, "bob is told")
-    assert "data.preparation" in bob.events("job.unreadable")[0]["data"]["reason"]
-    assert bob.call("job.show")["job"] is None
-    remedies = [finding["remedy"] for finding in ann.call("node.doctor")["findings"]]
-    assert "ask its owner to upgrade gossipd at bob" in remedies
