@@ -20,8 +20,9 @@ from __future__ import annotations
 
 import math
 import os
+import warnings
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -32,6 +33,7 @@ from torch.utils.data import DataLoader, Sampler
 
 from gossipd.attaching import attach as attach_plain
 from gossipd.peer import Peer
+from gossipd.script.hooks.private_records import batches_per_pass, records_of
 from gossipd.script.hooks.private_steps import PrivateSteps, PrivateTraining, UnusedBatches
 from gossipd.script.hooks.step_hooks import weakly
 from gossipd.script.protocol import Message, Refused
@@ -123,9 +125,11 @@ def _has_float64(device: torch.device) -> bool:
 
 
 class RandomBatches(Sampler[list[int]]):
-    """Poisson sampling: each of the `records` is in a batch with the probability `rate`."""
+    """Poisson sampling: each of the `records`, which are indices of the data set, is in a batch
+    with the probability `rate`.
+    """
 
-    def __init__(self, secret: Secret, records: int, rate: float) -> None:
+    def __init__(self, secret: Secret, records: Sequence[int], rate: float) -> None:
         self._secret = secret
         self._records = records
         self._rate = rate
@@ -137,9 +141,9 @@ class RandomBatches(Sampler[list[int]]):
 
     def __iter__(self) -> Iterator[list[int]]:
         for _ in range(len(self)):
-            chosen = self._secret.uniform(self._records) < self._rate
+            chosen = self._secret.uniform(len(self._records)) < self._rate
             self.unused.add(int(chosen.sum()))
-            yield chosen.nonzero().flatten().tolist()
+            yield [self._records[place] for place in chosen.nonzero().flatten().tolist()]
 
 
 def attach(
@@ -149,12 +153,12 @@ def attach(
     model, optimizer and data loader that the script must use from now on.
 
     The loss must be a mean over the batch. The loader's data set must have a length. Batches are
-    drawn at random, and the loader's batch size becomes their mean size. `options` are passed on to
-    `gossipd.attach`.
+    drawn at random from the records of its sampler, and the loader's batch size becomes their mean
+    size. `options` are passed on to `gossipd.attach`.
 
-    Raises NotRunning, Refused (also for a script with several processes), and opacus' errors for a
-    model with layers such as BatchNorm. The returned optimizer raises Refused for a step that would
-    not be private, and does nothing after the job has ended.
+    Raises NotRunning, Refused (also for a script with several processes, or a sampler with rules of
+    its own), and opacus' errors for a model with layers such as BatchNorm. The returned optimizer
+    raises Refused for a step that would not be private, and does nothing after the job has ended.
     """
     from opacus import PrivacyEngine  # imported here: the learner only needs `Secret`
     from opacus.data_loader import DPDataLoader
@@ -162,17 +166,27 @@ def attach(
     if torch.distributed.is_available() and torch.distributed.is_initialized():
         raise Refused("a private script must be one process, or a record could count several times")
     secret = Secret()
+    records = records_of(loader)
+    rate = 1 / batches_per_pass(loader, len(records))
+    batches = RandomBatches(secret, records, rate)
     # opacus' loader can collate empty batches. Its sampler is replaced by one with secret numbers.
     loader = DPDataLoader.from_data_loader(loader)
-    records: Any = loader.dataset
-    batches = RandomBatches(secret, len(records), 1 / len(loader))
-    vars(loader)["batch_sampler"] = batches  # DataLoader has no other way to replace it
+    vars(loader).update(batch_sampler=batches, sample_rate=rate)  # DataLoader has no other way
+    with warnings.catch_warnings():
+        # That warning is about opacus' own random numbers, of which none is used.
+        warnings.filterwarnings("ignore", "Secure RNG turned off")
+        engine = PrivacyEngine()
     # The noise and the clipping norm are placeholders until `on_turn` sets them. With
     # `poisson_sampling=True`, opacus would put its own sampler back.
-    module, dp_optimizer, loader = PrivacyEngine().make_private(
-        module=model, optimizer=optimizer, data_loader=loader, poisson_sampling=False,
-        noise_multiplier=0.0, max_grad_norm=1.0,
-    )  # fmt: skip
+    module, dp_optimizer, loader = engine.make_private(
+        module=model,
+        optimizer=optimizer,
+        data_loader=loader,
+        poisson_sampling=False,
+        noise_multiplier=0.0,
+        max_grad_norm=1.0,
+    )
+    dp_optimizer.expected_batch_size = int(len(records) * rate)  # opacus counts the whole data set
     module.forbid_grad_accumulation()
     steps = PrivateSteps(model, dp_optimizer, batches.unused)
     _use_secret_noise(dp_optimizer, secret)

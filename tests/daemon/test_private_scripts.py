@@ -24,9 +24,7 @@ BatchMemoryManager = pytest.importorskip("opacus.utils.batch_memory_manager").Ba
 
 pytestmark = [
     pytest.mark.gate,
-    pytest.mark.filterwarnings(
-        "ignore:Secure RNG turned off", "ignore:Full backward hook is firing"
-    ),
+    pytest.mark.filterwarnings("ignore:Full backward hook is firing"),
 ]
 
 RECORDS, BATCH, ROUNDS, STEPS = 200, 20, 3, 4

@@ -47,6 +47,6 @@ def test_the_laboratory_repeats_its_numbers():
 
 
 def test_a_scripts_batches_have_each_record_with_the_same_probability():
-    sizes = [len(batch) for _ in range(200) for batch in RandomBatches(Secret(), 100, 0.2)]
+    sizes = [len(batch) for _ in range(200) for batch in RandomBatches(Secret(), range(100), 0.2)]
     assert len(sizes) == 1000
     assert abs(sum(sizes) / 1000 - 20) < 5 * 4 / 1000**0.5
