@@ -16,6 +16,7 @@ from gossipd.peer import GRAPH_REMEDY, Peer
 from gossipd.script.correction.correctable import why_not_corrected
 from gossipd.script.correction.gradients import WholeTurnCorrection
 from gossipd.script.hooks.compiler import has_own_cuda_graph
+from gossipd.script.hooks.opacus_noise import keep_noise_secret
 from gossipd.script.hooks.optimizers import MOMENTUM_KEYS, Optimizers
 from gossipd.script.hooks.private_steps import PrivateTraining
 from gossipd.script.laboratory.attachment import Laboratory
@@ -211,6 +212,7 @@ def attach(
         correction=correction,
     )
 
+    keep_noise_secret(peer)
     script.check_first_model(peer)
     if not peer.finished:
         remember(peer_key, peer)  # so that a later `attach`, or the script's exit, can end it
