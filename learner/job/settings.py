@@ -388,16 +388,20 @@ class Job:
 
     @property
     def peers_needed(self) -> int:
-        """The number of peers below which training pauses.
+        """The number of peers below which training pauses."""
+        return max(self.training.min_peers, self.fewest_peers)
+
+    @property
+    def fewest_peers(self) -> int:
+        """The peers that the job needs whatever its `training.min_peers` is.
 
         With a robust rule against b Byzantine peers, a peer needs b + 1 others, so that at least
         one of them is honest. A peer that trained alone meanwhile would move too far from the
         others. With secure aggregation, this is the fewest peers whose updates may be in one sum.
         """
-        least = self.robust.liars + 2 if self.robust.liars and self.robust.active else 1
         if self.privacy.secure_aggregation:
-            least = MIN_MEMBERS
-        return max(self.training.min_peers, least)
+            return MIN_MEMBERS
+        return self.robust.liars + 2 if self.robust.liars and self.robust.active else 1
 
     @property
     def traits(self) -> Traits:

@@ -15,6 +15,7 @@ import trio
 MAX_LOG_BYTES = 8 << 20
 CHECK_S = 1.0
 ERROR_CHARACTERS = 2000
+LINE_CHARACTERS = 2000  # well above the longest of gossipd's own errors
 ERROR_LINES = 5  # of a log without a traceback
 TRACEBACK = "Traceback (most recent call last):"
 
@@ -45,12 +46,15 @@ def shorten(log_file: Path) -> None:
 
 
 def last_line(log_file: Path) -> str:
-    """Return the first 300 characters of a log's last non-empty line, or ''."""
+    """Return a log's last non-empty line, or ''. One of more than LINE_CHARACTERS loses its middle,
+    because an error begins with its cause, and ends with its remedy."""
+    line = ""
     with contextlib.suppress(OSError), log_file.open("rb") as log:
-        log.seek(max(0, log.seek(0, os.SEEK_END) - 4096))
+        log.seek(max(0, log.seek(0, os.SEEK_END) - 32 * LINE_CHARACTERS))
         lines = log.read().decode(errors="replace").splitlines()
-        return next((line.strip()[:300] for line in reversed(lines) if line.strip()), "")
-    return ""
+        line = next(filter(None, map(str.strip, reversed(lines))), "")
+    half = LINE_CHARACTERS // 2
+    return line if len(line) <= LINE_CHARACTERS else f"{line[:half]} … {line[-half:]}"
 
 
 def last_error(log_file: Path) -> str:

@@ -16,6 +16,7 @@ from daemon.job.scripts.errors import ScriptErrors
 from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
 from daemon.job.state.topics import REASON, SCRIPT, STARTING
 from learner.job import reasons
+from learner.job.settings import Job
 from overlay.wire.entries import State as MemberState
 
 # What the owner of another member can do, by that member's reason code.
@@ -42,7 +43,9 @@ TAKE_OVER = (
     " gossipctl takeover)"
 )
 INVITE = "invite another owner: gossipctl invite"
-FEWER_PEERS = "To need fewer peers, lower training.min_peers in a job file: gossipd run --job FILE"
+FEWER_PEERS = (
+    "To go on with {0}, lower training.min_peers to {0} in a job file: gossipd run --job FILE"
+)
 
 
 class ScriptWaits:
@@ -88,7 +91,7 @@ class ScriptWaits:
         if awaited:
             sentences += self._describe_members(awaited)
         else:
-            sentences += self._describe_missing(posted.job.peers_needed)
+            sentences += self._describe_missing(posted.job)
         return ". ".join(sentences)
 
     def interruption(self) -> str:
@@ -119,7 +122,7 @@ class ScriptWaits:
         posted = self._board.posted
         return None if posted is None else posted.brief()["author"]
 
-    def _describe_missing(self, peers_needed: int) -> list[str]:
+    def _describe_missing(self, job: Job) -> list[str]:
         """Return sentences about the members that do not train.
 
         Offline members are named only if the run has too few peers. The leader is always
@@ -132,16 +135,17 @@ class ScriptWaits:
             for member in local.overlay.members.members()
             if member.entry.learner and member.state is not MemberState.REVOKED
         } - {me}
-        lacks_peers = local.trainers.count_ready() < peers_needed
+        ready_count = local.trainers.count_ready()
+        lacks_peers = ready_count < job.peers_needed
         if not lacks_peers:
             members &= {*local.trainers.live_others(), self._leader()}
         # A member whose script has ended is not missing.
         sentences = self._describe_members(members - local.members.ended)
         # Even all members together, with this peer, would be too few.
-        if lacks_peers and len(members) + 1 < peers_needed:
+        if lacks_peers and len(members) + 1 < job.peers_needed:
             sentences.append(f"The network has too few members; {INVITE}")
-        if lacks_peers and self._leader() == me:
-            sentences.append(FEWER_PEERS)
+        if lacks_peers and self._leader() == me and ready_count >= job.fewest_peers:
+            sentences.append(FEWER_PEERS.format(ready_count))
         return sentences
 
     def _describe_members(self, peers: Collection[str]) -> list[str]:

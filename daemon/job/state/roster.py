@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from gossipd.api.training import RosterSite
 from gossipd.messages import NO_MESSAGE, Message
@@ -68,8 +68,7 @@ def missing(roster: Iterable[Site]) -> list[Site]:
 
 def min_sites(job: Job) -> int:
     """Return the minimum number of sites that must remain if a study leaves some out."""
-    # Ignore `min_peers`, to get the number of peers that the job's other settings need.
-    return max(2, replace(job, training=replace(job.training, min_peers=1)).peers_needed)
+    return max(2, job.fewest_peers)
 
 
 def in_words(sites: list[Site], *, with_states: bool = True) -> str:

@@ -4,6 +4,7 @@ import pytest
 
 from daemon.job.state.topics import REASON
 from learner.job import reasons
+from learner.job.reading import job_from_table
 from overlay.machine.versions import VersionConflict
 from tests.daemon.test_scripts import linked, script_job, script_of
 
@@ -38,7 +39,7 @@ async def test_a_founder_reads_who_is_missing_and_what_that_owner_types(peers, m
             wait = await wait_at(ann)
             assert wait.startswith("1 of at least 2 peers are here. bob does not train")
             assert remedy in wait
-            assert "lower training.min_peers" in wait
+            assert "lower training.min_peers to 1" in wait
             assert wait.isprintable()
         bob.vanish()
         await ann.until(lambda: not ann.overlay.members.is_live(bob.id))
@@ -51,6 +52,35 @@ async def test_a_founder_reads_who_is_missing_and_what_that_owner_types(peers, m
         assert "offline" not in wait
         await ann.job.stop(True)
         script.ended()
+
+
+@pytest.mark.parametrize(
+    ("section", "needed", "scripts", "is_possible"),
+    [
+        ({"privacy": {"secure_aggregation": True}}, 3, 2, False),
+        ({"privacy": {"secure_aggregation": True}}, 5, 2, False),
+        ({"robust": {"rule": "median", "liars": 1}}, 4, 2, False),
+        ({"robust": {"rule": "median", "liars": 1}}, 4, 3, True),
+    ],
+)
+async def test_fewer_peers_are_suggested_only_if_the_job_can_go_on_with_them(
+    peers, section, needed, scripts, is_possible
+):
+    table = {"model": {"name": "script"}, "training": {"min_peers": needed}} | section
+    async with peers(certified=True) as start:
+        owners = [await start(name) for name in "abc"[:scripts]]
+        running = [script_of(owner, 0) for owner in owners]
+        leader = owners[0]
+        await leader.job.submit(job_from_table(table, source="test"))
+        await leader.until(lambda: f"{scripts} of at least {needed}" in str(leader.progress.reason))
+        wait = await wait_at(leader)
+        assert "gossipctl invite" in wait
+        assert (f"lower training.min_peers to {scripts}" in wait) == is_possible
+        assert ("min_peers" in wait) == is_possible
+        for owner in owners:
+            await owner.job.stop(True)
+        for script in running:
+            script.ended()
 
 
 @pytest.mark.parametrize(
