@@ -44,6 +44,8 @@ class Configure:
     bases: str = ""  # the folder with the pretrained models
     # This peer's site in a study, if the site has its own intercept or baseline hazard.
     site: str = ""
+    # Whether this peer has taken private steps in this run, or in one that it may continue.
+    has_private_steps: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,3 +92,5 @@ class Configured:
     training: int = 0  # the checkpoint's count (`learner.slices.training`); 0 if it has none
     needs: str = ""  # the memory and disk of a large built-in model, before its run begins here
     lacks_room: bool = False  # whether less than that is free
+    # Whether the model has no weights yet, because the script's own must not leave this peer.
+    awaits_weights: bool = False

@@ -41,3 +41,4 @@ class ScriptTold:
     buffers: tuple[str, ...] = ()  # the names of the buffers that are exchanged
     best: str = ""  # its argument `best`, with the sign
     small_frozen_hashes: tuple[str, ...] = ()  # see `gossipd.script.model.agreement`
+    must_withhold: bool = False  # whether its weights must not become the run's first weights

@@ -106,12 +106,13 @@ class AttachedScript:
             tuple(layout.names[layout.parameters :]),
             self.hello.best,
             self.hello.small_frozen_hashes,
+            self._model.must_withhold(self.hello),
         )
 
     # Admission.
 
     def wait(self, on_waiting: OnWaiting, on_grown: Callable[[], None]) -> None:
-        """Wait until a script is attached and the model has weights. `on_waiting` is called
+        """Wait until a script is attached, and has written what it has to. `on_waiting` is called
         regularly, with the reason. `on_grown` is called if the script brings more layers."""
         model = self._model
         server = self.server
@@ -128,7 +129,7 @@ class AttachedScript:
 
         # While the model grows, `model.growth` has its new, larger memory. A script sends "ready"
         # when it has written its weights, to that memory or to a model that had none.
-        while not server.is_attached or not model.has_weights or model.growth is not None:
+        while not server.is_attached or model.takes_first_weights or model.growth is not None:
             # The connecting script may have just submitted a new run, and must not attach to this
             # one. So report to the daemon first, which can then give the learner the new run.
             server.serve(before_accept=report_absence)
@@ -137,7 +138,7 @@ class AttachedScript:
             elif model.growth is not None and server.take("ready"):
                 model.grow()
                 on_grown()
-            elif not model.has_weights and server.take("ready"):
+            elif model.takes_first_weights and server.take("ready"):
                 if all(finite_rows(model.memory.x)):
                     model.has_weights = True
                     self._say_needs()
@@ -157,7 +158,7 @@ class AttachedScript:
         memory = self._model.admit(hello)
         # `admit` returns new memory only to a script that trains more layers.
         has_grown = memory is not self._model.memory
-        needs_weights = has_grown or not self._model.has_weights
+        needs_weights = has_grown or self._model.takes_first_weights
         welcome = self._welcome(hello, self._run.name, self._model, needs_weights=needs_weights)
         descriptors = [memory.descriptors[name] for name in welcome.segment_names]
         if has_grown:  # the learner will restart with the new layers, and the script attaches again
@@ -268,6 +269,9 @@ class AttachedScript:
         """Send the script a message, and tell it which version of the shared model to load first.
         Raises LearnerError (script) if no script is attached.
         """
+        if self._model.awaits_weights:  # the script keeps its own meanwhile
+            self.server.send(kind, **fields)
+            return
         changed = [(where.start, where.stop) for where in self.changed_ranges]
         self.server.send(
             kind,

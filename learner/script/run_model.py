@@ -7,9 +7,12 @@ Rules kept here:
   that a restarted peer can give its model to other peers before its script is back;
 - a model that grows gets new shared memory. The run switches to that memory when the script has
   written its weights there;
-- with secure aggregation, every member can fetch the joint model. So the joint model takes no
-  weights that a script has trained outside a round;
-- a private run does not begin with weights that the script has trained before.
+- all members can fetch a run's first weights. So with secure aggregation or differential privacy,
+  a script that has trained outside the rounds never writes them. It is admitted, and the model
+  *awaits* its weights from a checkpoint or a neighbour (`daemon.job.training.first_weights`);
+- with secure aggregation, the same holds for new layers, so trained ones are refused;
+- an optimizer's state enters the updates. So a private run takes a trained script only at a peer
+  that resumes, where that state can stem from private steps.
 """
 
 from __future__ import annotations
@@ -45,16 +48,11 @@ PROPERTIES_KEY = "script.facts"
 HASHES_KEY = "script.frozen"
 SMALL_HASHES_KEY = "script.small_frozen"
 OPTIMIZER_KEY = "script.optimizer"
-HAS_TRAINED = (
-    "it has trained its model already, and all members could see these first weights, in spite of"
-    " privacy.secure_aggregation. Start the script again, and attach before its first backward pass"
-    " (a client of Flower: give `parameters`). If the weights have seen public data only, load them"
-    " without the optimizer's state"
-)
 CAME_TRAINED = (
-    "it has trained its model before gossipd.private.attach, and all members would get these first"
-    " weights without noise. Attach a new model before its first backward pass. If the weights have"
-    " seen public data only, load them without the optimizer's state"
+    "it has trained before gossipd.private.attach, and its weights or its optimizer's state would"
+    " reach the others without noise. Attach a new model before its first backward pass. If the"
+    " weights have seen public data only, or come from this run's checkpoint, load them without the"
+    " optimizer's state"
 )
 NEW_LAYERS_TRAINED = (
     "its new layers may have seen this owner's records, and all members could see them, in spite of"
@@ -74,8 +72,9 @@ class Growth:
 class RunModel:
     """One peer's model in a run: its weights in shared memory, and its properties."""
 
-    def __init__(self, job: Job, layout: Layout | None) -> None:
-        """`layout` is the layout of an earlier script, or None. Raises LearnerError (model)."""
+    def __init__(self, job: Job, layout: Layout | None, *, has_private_steps: bool = False) -> None:
+        """`layout` is the layout of an earlier script, or None. `has_private_steps` is as in
+        `Configure`. Raises LearnerError (model)."""
         self.properties: Properties = {}
         self.frozen_hashes: tuple[str, ...] = ()
         self.small_frozen_hashes: tuple[str, ...] | None = None
@@ -87,6 +86,8 @@ class RunModel:
         self.growth: Growth | None = None
         """Set while the model grows: from `admit` until `grow`."""
         self._job = job
+        self._has_private_steps = has_private_steps
+        self._has_withheld = False  # whether a script was admitted without its weights
         self._shared = self._new_memory(layout) if layout is not None else None
 
     @property
@@ -95,21 +96,39 @@ class RunModel:
         assert self._shared is not None, "no script was attached yet"
         return self._shared
 
+    @property
+    def awaits_weights(self) -> bool:
+        """Whether the weights have to come from a checkpoint or a neighbour, and not a script."""
+        return self._has_withheld and not self.has_weights
+
+    @property
+    def takes_first_weights(self) -> bool:
+        """Whether the next script decides the layout, and writes the weights."""
+        return not (self.has_weights or self._has_withheld)
+
+    def must_withhold(self, hello: Hello) -> bool:
+        """Whether a script's weights would tell what the job protects."""
+        if self.is_all_or_nothing and hello.has_stepped:
+            return True
+        return self._job.privacy.active and hello.came_trained
+
     def admit(self, hello: Hello) -> SharedModel:
         """Check a script's model, and return the shared memory that the script must use. Raises
         LearnerError (layout) if the model differs from the run's model.
         """
         layout = layout_of(hello, buffers=self._job.model.buffers == "average")
         has_other_layout = self._shared is not None and layout != self._shared.layout
-        if self._job.privacy.active and hello.came_trained and not self.has_weights:
+        grows = self.has_weights and has_other_layout and hello.has_grown
+        resumes = self.has_weights or self._has_private_steps
+        if self._job.privacy.active and hello.came_trained and not resumes:
             raise LearnerError("script", CAME_TRAINED)
-        if self.is_all_or_nothing:
-            self._refuse_trained_weights(hello, layout, grows=has_other_layout and hello.has_grown)
+        if self.is_all_or_nothing and grows:
+            self._refuse_trained_layers(hello, layout)
         # While the run has no weights, the script decides the layout. Later, another layout is
         # accepted only as growth.
-        if self._shared is None or (has_other_layout and not self.has_weights):
+        if self._shared is None or (has_other_layout and self.takes_first_weights):
             self._shared = self._new_memory(layout)
-        elif has_other_layout and hello.has_grown:
+        elif grows:
             self.growth = Growth(self._new_memory(layout), hello)
             return self.growth.memory
         if layout != self.memory.layout:
@@ -124,6 +143,7 @@ class RunModel:
         self._compare_properties(hello)
         if not self.has_weights:
             self.optimizer = hello.optimizer
+            self._has_withheld |= self.must_withhold(hello)
         return self.memory
 
     def _compare_properties(self, hello: Hello) -> None:
@@ -172,17 +192,14 @@ class RunModel:
                 if entry in old_views:
                     view.copy_(old_views[entry])
 
-    def _refuse_trained_weights(self, hello: Hello, layout: Layout, *, grows: bool) -> None:
-        """Raise LearnerError (script) if the joint model would get weights that were trained on
+    def _refuse_trained_layers(self, hello: Hello, layout: Layout) -> None:
+        """Raise LearnerError (script) if the joint model would get new layers that were trained on
         this owner's data."""
-        if not self.has_weights and hello.has_stepped:
-            raise LearnerError("script", HAS_TRAINED)
-        if self.has_weights and grows:
-            # The entries after the parameters are buffers, such as BatchNorm's statistics. New ones
-            # may have seen the owner's records even without a training step.
-            new_buffers = set(layout.entries[layout.parameters :]) - set(self.memory.layout.entries)
-            if new_buffers or not hello.are_new_layers_untrained:
-                raise LearnerError("script", NEW_LAYERS_TRAINED)
+        # The entries after the parameters are buffers, such as BatchNorm's statistics. New ones may
+        # have seen the owner's records even without a training step.
+        new_buffers = set(layout.entries[layout.parameters :]) - set(self.memory.layout.entries)
+        if new_buffers or not hello.are_new_layers_untrained:
+            raise LearnerError("script", NEW_LAYERS_TRAINED)
 
     def state(self, *, copy: bool) -> State:
         """Return the weights and all that describes them, as tensors for a checkpoint."""

@@ -82,13 +82,14 @@ class ScriptTrainer:
         known: Layout | None,
         wait: OnWaiting,
         earlier: EarlierRuns = (),
+        has_private_steps: bool = False,
     ) -> None:
         """Listen for scripts at the socket `path`. Raises LearnerError.
 
         `run` is the folder of the checkpoints. `known` is the layout of an earlier script. Without
         it, this blocks until a script attaches, and calls `wait` regularly with the reason.
         """
-        self.model = RunModel(job, known)
+        self.model = RunModel(job, known, has_private_steps=has_private_steps)
         self.is_held_back = False  # whether the guard has discarded this round's turn
         # Called regularly during a turn, so that the learner can answer other commands.
         self.between_steps: Callable[[], None] = lambda: None

@@ -71,6 +71,8 @@ from learner.training.local_training import LocalTraining, Progress
 from learner.training.noise_choice import choose_noise
 from learner.training.outliers import BatchGuard
 
+NEED_WEIGHTS = (messages.Snapshot, messages.Export, messages.SaveCheckpoint)
+
 
 class Session:
     """A configured job. `learner.protocol.messages` describes each command and its reply."""
@@ -207,10 +209,16 @@ class Session:
         """
         if isinstance(command, messages.CheckFile):  # it comes often, and uses no model
             return nullcontext()
+        if self._awaits_weights and isinstance(command, NEED_WEIGHTS):
+            raise LearnerError("job", "this peer has not got the run's model yet")
         self._background.before(command, self._layout)
         if not isinstance(command, (*READS, messages.Rest)):
             self._model.saved_in = None
         return self._exchange.serving(command)
+
+    @property
+    def _awaits_weights(self) -> bool:
+        return self._script is not None and self._script.model.awaits_weights
 
     def _model_changes(self) -> Changes:
         """Say when the model may change after the current command."""
@@ -275,6 +283,7 @@ class Session:
             training=self._gossip.training if self._gossip else 0,
             needs=self._needs.text,
             lacks_room=self._needs.is_warning,
+            awaits_weights=self._awaits_weights,
         )
         return reply, self._description(public_marks)
 
@@ -641,6 +650,7 @@ class Session:
             known=stored_layout(Path(command.checkpoint_dir)) if command.resume else None,
             wait=self._pauses.wait_for_script,
             earlier=command.earlier if command.resume else (),
+            has_private_steps=command.has_private_steps,
         )
 
     def _take_progress(self) -> tuple[Progress, float | None]:

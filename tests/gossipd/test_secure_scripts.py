@@ -7,12 +7,21 @@ from torch import nn
 
 import gossipd
 from gossipd import flower
-from gossipd.script.protocol import Refused
 from learner.exchange.sums import masked_sum
 from learner.exchange.sums.masked_sum import Update
 from learner.exchange.sums.words import Words
 from learner.protocol import sums
-from learner.protocol.messages import AwaitScript, Failed, Mix, RunLocal, SaveCheckpoint, Snapshot
+from learner.protocol.messages import (
+    AwaitScript,
+    Bootstrap,
+    Export,
+    Failed,
+    Mix,
+    RunLocal,
+    SaveCheckpoint,
+    Snapshot,
+    TellScript,
+)
 from tests.gossipd.conftest import LearnerThread
 from tests.gossipd.test_flower import Client, Unfitted
 
@@ -171,33 +180,50 @@ def test_figures_of_a_checkpoint_during_the_sum_are_those_of_the_joint_model(lea
 
 
 @pytest.mark.parametrize("sign", ["gradients", "momentum", "told"])
-def test_a_run_does_not_start_from_weights_that_a_script_has_trained(learner, training, sign):
+def test_trained_weights_stay_with_their_script_until_the_joint_model_replaces_them(
+    learner, training, sign
+):
+    model, seen = two_layers(), []
+
     def train():
-        model = two_layers()
         optimizer = torch.optim.SGD(model.parameters(), lr=1.0, momentum=0.5 * (sign == "momentum"))
         model(torch.ones(1)).backward()
         optimizer.step()
         if sign != "gradients":
             optimizer.zero_grad()
-        with pytest.raises(Refused, match="has trained its model already"):
-            gossipd.attach(model, optimizer, has_trained=sign == "told")
-        model = two_layers()
-        loop(model, torch.optim.SGD(model.parameters(), lr=1.0))
+        look = lambda _: seen.append(model[0].weight.item())  # noqa: E731
+        loop(model, optimizer, look, has_trained=sign == "told")
 
     running = training(train)
+    assert learner.configure(secure=True).awaits_weights
+    for command in (Snapshot(), SaveCheckpoint(), Export("")):
+        assert "has not got the run's model" in str(learner.ask(command)[0].message)
+    learner.ask(Bootstrap(0, (1.0,)), torch.tensor([3.0, 4.0]).numpy().tobytes())
+    offer(learner, 1)
+    learner.finish()
+    running.ended()
+    assert seen[0] == 3.0
+    assert [weight.item() for weight in model.parameters()] == [3.0, 4.0]
+
+
+def test_a_script_that_gets_no_joint_model_keeps_its_weights(learner, script):
+    running = script({"w": torch.full((4,), 77.0)}, has_trained=True)
     learner.configure(secure=True)
-    assert joint_of(learner).tolist() == [10.0, 10.0]
+    learner.ask(TellScript("say", "a message"))
+    learner.finish()
+    assert running.ended().model["w"].tolist() == [77.0] * 4
+    assert not running.peer.is_joint
+
+
+def test_a_client_of_flower_gives_no_weights_of_a_fit(learner, training):
+    running = training(lambda: flower.run(Unfitted()))
+    assert learner.configure(secure=True).awaits_weights
     learner.finish()
     running.ended()
 
 
-def test_a_client_of_flower_fits_whole_epochs_and_starts_from_no_fit(learner, training):
-    def train():
-        with pytest.raises(Refused, match="give `parameters`"):
-            flower.run(Unfitted())
-        return flower.run(Client())
-
-    running = training(train)
+def test_a_client_of_flower_fits_whole_epochs(learner, training):
+    running = training(lambda: flower.run(Client()))
     learner.configure(secure=True)
     offered = offer(learner, 1)
     assert "draws 30 of this site's 30 records" in offered.repeats

@@ -2,6 +2,7 @@
 
 It saves every `checkpoint_every` rounds, and at least once a minute, also within a round. Costly
 saves are further apart. But a job that sets `checkpoint_every` gets those saves at any cost.
+A script's job with secure aggregation or differential privacy also saves after its first round.
 
 If the disk is full, the checkpoint is skipped and training continues. A script does not wait for
 its checkpoints: they are written while it takes the steps of the next round. A large checkpoint
@@ -61,6 +62,15 @@ class Checkpoints:
     def _is_pending(self) -> bool:
         return self._has_ended is not None and not self._has_ended.is_set()
 
+    @property
+    def _is_first_urgent(self) -> bool:
+        """Whether the run's model is not saved yet, and no script could give it again, because the
+        job takes no trained weights (`daemon.job.training.first_weights`)."""
+        privacy = self._job.privacy
+        is_protected = self._job.trains_script and (privacy.active or privacy.secure_aggregation)
+        checkpoint = self._local.progress.checkpoint
+        return is_protected and not (checkpoint.round or checkpoint.error or self._is_pending)
+
     def is_due(self, completed: int | None = None, *, span: int = 1) -> bool:
         """Whether to save a checkpoint now.
 
@@ -83,7 +93,9 @@ class Checkpoints:
         A script's save is postponed to a break in the next round (`work`). If that round has no
         break, it is done at the round's end.
         """
-        if self.is_due(completed, span=span):
+        if self._is_first_urgent:
+            await self.save(in_background=True)
+        elif self.is_due(completed, span=span):
             if self._job.trains_script and not self._is_postponed:
                 self._is_postponed = True
             else:

@@ -83,6 +83,7 @@ class Start:
     others: tuple[Site, ...] = ()  # the members that are not sites of the study
     has_begun: bool = False  # whether the study has stopped waiting for its sites
     first_weights: str = ""  # whose weights a training script has started from
+    refusal: str = ""  # why the last script could give none
     first_sha256: str = ""  # the hash of these weights, if neighbours may get it
     # The downloaded bytes of the model that this peer fetches, or has fetched last.
     fetched_bytes: int = 0

@@ -156,6 +156,9 @@ class Configuration:
         # Encoding thousands of columns takes long, and must not delay the heartbeats.
         text = await trio.to_thread.run_sync(job.to_json) if has_many_columns else job.to_json()
         gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
+        earlier = earlier_runs(posted.job, runs, run=posted.run, gave_way=gave_way)
+        resumable = {posted.run, *(Path(folder).name for folder, _, _ in earlier)}
+        private_steps = await self._store.in_thread(self._store.private_steps)
         self._site = self._site_in(job)
         return Configure(
             job=text,
@@ -171,11 +174,12 @@ class Configuration:
             lie=config.lie.attack,
             accomplices=self._accomplices(),
             posted=posted.text,
-            earlier=earlier_runs(posted.job, runs, run=posted.run, gave_way=gave_way),
+            earlier=earlier,
             script_socket=str(config.script_socket),
             own=config.own_table(job.name),
             bases=str(config.bases_dir),
             site=self._site,
+            has_private_steps=any(taken.run in resumable for taken in private_steps),
         )
 
     async def table_command(self, posted: PostedJob) -> ReadRows:

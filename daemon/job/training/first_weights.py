@@ -19,6 +19,8 @@ Rules kept here:
   skipped the fetch would reveal that it has the donor's weights;
 - a run with a parent never begins from a script's own weights. A peer that lacks the parent's model
   waits for a donor, and is refused if none can come;
+- a script that has trained, as one that loads its own checkpoint, may give no first weights to a
+  job that protects its records. It is refused only if it would be the donor, and may try again;
 - a script whose weights are replaced is told whose weights it got, and the status says so.
 """
 
@@ -36,6 +38,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
 from daemon.job.state.run_table import number_or_id
 from daemon.job.state.waiting import copying_s
+from daemon.job.training.bootstrap import all_states_known
 from learner.job.settings import Job
 from learner.protocol.messages import HashModel, ModelHashed, ScriptTold, TellScript
 from overlay.wire.entries import State as MemberState
@@ -54,6 +57,13 @@ LACKS_PARENT = (
     "this run begins from the model of run {}, which is not stored here or has other layers than"
     " this script's. Use that run's script and values; gossipctl job runs shows them"
 )
+HAS_TRAINED = (
+    "it has trained its model already, and no neighbour has a model of this run. So all members"
+    " would get these weights, in spite of the job's [privacy]. Start the script without its"
+    " checkpoint, and attach before its first backward pass (a client of Flower: give"
+    " `parameters`). If the weights have seen public data only, load them without the optimizer's"
+    " state. Or start it as it is, when a member that has the run's model is online"
+)
 # States of a leader whose script may still attach.
 EXPECTED = (State.IDLE, State.STARTING, State.NO_SCRIPT, State.FAILED)
 
@@ -66,18 +76,28 @@ class FirstWeights:
     """Chooses the first weights of one run at this peer, and tells its script and its owner."""
 
     def __init__(
-        self, local: LocalPeer, learner: Learner, *, run: str, job: Job, leader: str | None
+        self,
+        local: LocalPeer,
+        learner: Learner,
+        *,
+        run: str,
+        job: Job,
+        leader: str | None,
+        awaits_weights: bool,
     ) -> None:
-        """`leader` is None in a network without certificates."""
+        """`leader` is None in a network without certificates. `awaits_weights` is as in
+        `Configured`."""
         self._local = local
         self._learner = learner
         self._run = run
         self._job = job
         self._leader = leader
+        self._awaits_weights = awaits_weights
         self._me = local.overlay.my_id
         # After a restart, the status says again whose weights this run has started from.
         stored = json.loads(local.store.get(STORED, "{}")) if job.trains_script else {}
         local.progress.start.first_weights = stored["text"] if stored.get("run") == run else ""
+        local.progress.start.refusal = ""
         self.withdraw_hash()
 
     def withdraw_hash(self) -> None:
@@ -111,7 +131,7 @@ class FirstWeights:
             await self._learner.call(TellScript("refuse", reason), ScriptTold)
             raise LearnerFailed("layout", reason)
         if trusts_no_donor:
-            self._keep_own_weights(sha256="")  # any donor could be Byzantine
+            await self._keep_own_weights(sha256="")  # any donor could be Byzantine
             return
         own_sha256 = await self._hash()
         while True:
@@ -141,9 +161,16 @@ class FirstWeights:
             activity = Activity(State.STARTING, wait_reason) if is_starting else None
             with local.doing(activity), trio.move_on_after(RETRY_S):
                 await local.changed()
-        self._keep_own_weights(sha256=own_sha256)
+        await self._keep_own_weights(sha256=own_sha256)
 
-    def _keep_own_weights(self, *, sha256: str) -> None:
+    async def _keep_own_weights(self, *, sha256: str) -> None:
+        """Raises LearnerFailed (anew) if the learner has none. The next one takes any script."""
+        if self._awaits_weights:
+            script, _ = await self._learner.call(TellScript(""), ScriptTold)
+            if script.must_withhold:  # else another script has come, which attaches again
+                await self._learner.call(TellScript("refuse", HAS_TRAINED), ScriptTold)
+                self._local.progress.start.refusal = HAS_TRAINED
+            raise LearnerFailed("anew", "the run needs first weights")
         self._local.progress.start.first_sha256 = sha256
         self._show("those of this peer's script")
 
@@ -243,6 +270,8 @@ class FirstWeights:
         local = self._local
         if begun:
             return f"waiting for the joint model from {local.name_of(begun[0])}"
+        if self._awaits_weights and all_states_known(local.overlay, local.view, self._run):
+            return ""  # no neighbour has a model, so the refusal need not wait for their scripts
         states = local.view.states().values()
         present = 1 + sum(state.run == self._run and bool(state.layout) for state in states)
         needed = self._job.peers_needed

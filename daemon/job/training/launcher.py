@@ -263,7 +263,10 @@ class Launcher:
         stage.change(activity)
 
     async def _show_missing_script(self, stage: Scope, working: Working) -> None:
-        stage.change(self._script.while_missing(working.no_script, working.refusal))
+        reason = working.no_script
+        if refusal := self._local.progress.start.refusal:  # which an earlier learner has sent
+            reason += f"; an earlier one was refused: {refusal}"
+        stage.change(self._script.while_missing(reason, working.refusal))
 
 
 def _show_delay(stage: Scope, reason: str) -> None:

@@ -187,7 +187,14 @@ class Loop:
         # The parts that get this peer a model. `_catch_up` decides when to take the neighbours'
         # model, and `_bootstrapper` downloads it.
         leader = start.posted.brief()["author"]
-        first_weights = FirstWeights(local, learner, run=setup.run, job=job, leader=leader)
+        first_weights = FirstWeights(
+            local,
+            learner,
+            run=setup.run,
+            job=job,
+            leader=leader,
+            awaits_weights=configured.awaits_weights,
+        )
         self._first_weights = first_weights
         self._bootstrapper = Bootstrapper(
             local,

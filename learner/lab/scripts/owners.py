@@ -63,6 +63,10 @@ NO_EVALUATE = (
     ' gossipd.attach(…, evaluate=lambda: {"accuracy": …, "loss": …}). A Trainer needs an'
     " evaluation set, or its callback gets that `evaluate`"
 )
+HAS_TRAINED = (
+    "the script has trained its model already, so a job with secure aggregation cannot begin from"
+    " its weights. Attach before the first backward pass"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,6 +300,8 @@ def open_owners(
         first = starter.attach(job, 0, first_process, pool)
         if not first.hello.evaluates:
             raise LearnerError("script", NO_EVALUATE)
+        if first.model.awaits_weights:
+            raise LearnerError("script", HAS_TRAINED)
 
         def start_other(number: int) -> Owner:
             return starter.attach(job, number, starter.start(number), pool)

@@ -200,5 +200,7 @@ async def test_a_job_with_privacy_hashes_no_first_weights(peers, privacy):
     async with peers() as start:
         local = (await start("a")).local
         job = job_from_table(table, source="test")
-        first = first_weights.FirstWeights(local, None, run="1-a", job=job, leader=None)
+        first = first_weights.FirstWeights(
+            local, None, run="1-a", job=job, leader=None, awaits_weights=False
+        )
         assert await first._hash() == ""
