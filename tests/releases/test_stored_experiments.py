@@ -104,12 +104,12 @@ def test_an_approved_script_goes_on_and_another_text_waits_for_its_approval(desk
     desk.run("--queue", "--offer", "--set", "holds=True")
     desk.approve("bob")
     desk.until_round(2, "bob", holds=True)
-    code = bob.call("job.show")["code"]["hash"]
+    code = bob.call("job.show")["job"]["experiment"]["script"]
 
     _, bob = desk.upgrade()
     finished = desk.until_finished(1, "alice", "bob")
     assert (finished["metrics"]["w"], by_owner(finished, "rounds")["bob"]) == (5.0, 4)
-    assert bob.call("job.show")["code"]["hash"] == code
+    assert bob.call("job.show")["job"]["experiment"]["script"] == code
 
     desk.edit("alice", "train.py", '+= config["lr"]', '+= 3 * config["lr"]')
     desk.run("--queue", "--offer")

@@ -63,6 +63,7 @@ def exchanges_in(history):
     return [row for row in history if not row.get("exchange_round")]
 
 
+@pytest.mark.gate
 def test_a_streamed_run_goes_on_from_within_a_turn_and_streams_again(network, commit):
     stopped, outcomes, before, history = interrupt_and_upgrade(
         network, commit, STREAMED, stops_in=19
@@ -70,12 +71,15 @@ def test_a_streamed_run_goes_on_from_within_a_turn_and_streams_again(network, co
     assert exchanges_in(before)[-1]["plan"]["fragments"] == 4
     for then, outcome in zip(stopped, outcomes, strict=True):
         assert then["round"] - 4 < outcome["start"]["round"] <= then["round"]
-        assert outcome["start"]["error"] == pytest.approx(then["error"], abs=0.1)
-        assert outcome["end"]["error"] < 0.11  # that of plain averaging
+        # A streamed script holds its own weights at the stop, and gets the joint ones afterwards.
+        # Their error began at 1, and plain averaging would end at 0.11.
+        assert outcome["start"]["error"] < 0.2
+        assert outcome["end"]["error"] < 0.11
     later = [row for row in exchanges_in(history) if 28 < row["round"] < ROUNDS - 4]
     assert {(row["plan"]["fragments"], row["mixed"]) for row in later} == {(4, 2)}
 
 
+@pytest.mark.gate
 def test_a_secure_run_goes_on_from_its_joint_model_under_its_approval(network, commit):
     stopped, outcomes, _, history = interrupt_and_upgrade(network, commit, SECURE, stops_in=15)
     assert [outcome["start"] for outcome in outcomes] == stopped == [stopped[0]] * 3
