@@ -2,8 +2,8 @@
 
     python -m benchmarks.simulated_gpu [--width N]
 
-The device is that of tests/fake_gpu.py. One turn is counted, without its first leg, which may lend
-the joint model. Bytes are those for each weight of the counted fragments, and memory is the peak
+The device is that of tests/fake_gpu.py. One turn is counted, without its first leg.
+Bytes are those for each weight of the counted fragments, and memory is the peak
 beyond the script's own. `benchmarks.helpers.device_counts` says what a kernel is. A second model of
 twice the width gives the memory for each further weight. Exit code 1 if a count exceeds its bound.
 """

@@ -31,7 +31,9 @@ class BroughtCode(TypedDict):
     hash: Annotated[str, "of the text, for job.approve; '' without one"]
     before: Annotated[str | None, "the code of the job that the owner approved last"]
     not_prevented: Annotated[list[str], "what this machine cannot keep it from doing"]
-    reads: Annotated[list[str], "the files and folders that it can read, besides software"]
+    reads: Annotated[
+        list[str], "the paths that it can read besides software, and last its variables"
+    ]
     script: NotRequired[Annotated[OfferedScript, "only for an offered script"]]
 
 

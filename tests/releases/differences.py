@@ -59,6 +59,7 @@ LEADER_ALONE = (
 )
 
 CORRECTED: tuple[Corrected, ...] = (
+    Corrected("names", "*declines_plan", ("34447cd3e",), "It was false in every algorithm's job."),
     Corrected("jobs", "*, async", BEFORE_EDGES, ASYNC),
     Corrected("own code", "*, async", ("10f101a",), ASYNC),
     *(
