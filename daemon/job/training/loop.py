@@ -143,7 +143,7 @@ class Loop:
         self._links_until = trio.current_time() + FIRST_LINK_S if expects_partners else -math.inf
         history = start.history
         # The result of the last round. The merge records it again with new metrics.
-        self._has_trained = False  # since the learner has loaded its model
+        self._is_at_checkpoint = not counter.repeats  # until the first round's result
         self._last_result = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, files, start.folder, job.training.best_by)
         self._owners = owners  # tracks whose scripts have trained this run
@@ -320,14 +320,6 @@ class Loop:
     async def _train_next_round(self) -> None:
         progress = self._local.progress
         round_before = progress.position.round
-        # This peer goes on from its checkpoint, so the rounds that it has stored since are lost.
-        if (
-            not self._has_trained
-            and round_before == self._configured.round
-            and not self._counter.repeats
-        ):
-            await self._local.rounds.forget(self._run, after=round_before)
-        self._has_trained = True
         if (result := await self._round(round_before + 1)) is None:
             return
         # A round that did not count, for lack of partners, has not advanced the round number.
@@ -510,6 +502,7 @@ class Loop:
             async with self._round_lock:
                 result = await self._rounds.run(number, is_run_over=self._ending.is_due)
                 if result is not None:
+                    await self._forget_lost_rounds(result)
                     self._record(result)
                     await self._warn_of_plan()
                     self._monitors.add(result)
@@ -525,6 +518,15 @@ class Loop:
             await self._exchange.take_up_model()  # tell it that the model is the new script's
             return None
         return result
+
+    async def _forget_lost_rounds(self, result: RoundResult) -> None:
+        """If the run goes on from this peer's checkpoint, the rounds since that are lost. A peer
+        that is cut off cannot know: its partners may have them."""
+        saved_round = self._configured.round
+        is_first = self._is_at_checkpoint and result.round - result.span == saved_round
+        self._is_at_checkpoint = False
+        if is_first and (result.mixed or not self._local.progress.position.had_partners):
+            await self._local.rounds.forget(self._run, after=saved_round)
 
     def _record(self, result: RoundResult) -> None:
         local = self._local

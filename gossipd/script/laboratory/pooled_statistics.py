@@ -27,8 +27,9 @@ class _Mean(torch.autograd.Function):
 
     @staticmethod
     def backward(context: Any, gradient: Tensor) -> tuple[Tensor, None, None]:
-        mean, _ = context.average(gradient) or (gradient, 1)
-        return mean, None, None
+        mean, _ = context.average(gradient.detach()) or (gradient.detach(), 1)
+        # A gradient penalty differentiates this mean too.
+        return _Mean.apply(gradient, mean, context.average), None, None  # type: ignore[no-untyped-call]
 
 
 def pool_statistics(average: Average, personal: Container[int]) -> None:

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 from gossipd.script.hooks.compiler import keeping_graph_outputs
 from gossipd.script.model.weights import modules_of
+from gossipd.script.optimization.batch_norm import is_asked_to_train
 from gossipd.script.optimization.optimizer_state import ExactCopy
 
 T = TypeVar("T")
@@ -46,7 +47,7 @@ def in_evaluation_mode(model: Any, evaluate: Callable[[], T]) -> Callable[[], T]
 def _modes_kept(models: list[Any]) -> Iterator[None]:
     """After the block, restore the training or evaluation mode of each single module."""
     modules = _with_children(models)
-    modes = [module.training for module in modules]
+    modes = [is_asked_to_train(module) for module in modules]
     # Adding an adapter to its frozen weight and subtracting it again leaves rounding errors. Peers
     # compare frozen weights bit for bit, so they would refuse this script when it attaches again.
     frozen = [weight for module in modules for weight in _weights_to_merge_into(module)]
@@ -56,9 +57,10 @@ def _modes_kept(models: list[Any]) -> Iterator[None]:
     finally:
         # Parents come first, so a child corrects the mode that its parent has passed on.
         for module, is_training in zip(modules, modes, strict=True):
-            if module.training != is_training:
+            if is_asked_to_train(module) != is_training:
                 module.train(is_training)
-                module.training = is_training  # a frozen part may have a `train` that does nothing
+            if is_asked_to_train(module) != is_training:  # a frozen part's `train` may do nothing
+                module.training = is_training
         for weight, copy in zip(frozen, copies, strict=True):
             copy.write_to(weight.data)
 

@@ -1,15 +1,18 @@
 """Knows the masks of `torch.nn.utils.prune`, which splits a weight into `…_orig` and `…_mask`.
 
 A mask is averaged like any buffer, and rounded wherever the mean is used. So a weight is pruned if
-at least half of the owners have pruned it.
+its owners have at least half of the weight in that mean.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from gossipd.script.protocol import Refused
+
+if TYPE_CHECKING:
+    from torch import Tensor
 
 MASK = "_mask"
 ORIGINAL = "_orig"
@@ -18,6 +21,17 @@ LATE_MASK = (
     " models, and the export would be dense. The run keeps its model of the last exchange. At all"
     ' peers, call torch.nn.utils.prune.identity(layer, "{1}") before attach, or prune after the end'
 )
+
+OUTVOTED = (
+    "much of what some owners have pruned in {} is back, because the others have not pruned it. Let"
+    " all owners prune at the same peer.steps_done, and not by their own epochs"
+)
+
+
+def is_outvoted(mean: Tensor) -> bool:
+    """Whether rounding a mean of masks leaves less than three quarters of the owners' zeros."""
+    zeros = (1 - mean.float()).sum()
+    return bool((mean <= 0.5).sum() + 1 < 0.75 * zeros)
 
 
 def mask_names(buffers: Iterable[str], parameters: Container[str]) -> list[str]:

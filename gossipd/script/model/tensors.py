@@ -35,7 +35,7 @@ from gossipd.script.model.buckets import (
     read_scalars,
 )
 from gossipd.script.model.names import unwrapped_name
-from gossipd.script.model.pruning import mask_names
+from gossipd.script.model.pruning import OUTVOTED, is_outvoted, mask_names
 from gossipd.script.model.selection import (
     UNDECLARED,
     Roles,
@@ -222,7 +222,10 @@ class Tensors:
 
     def _round_masks(self) -> None:
         for name in self._masks:
-            local_shard(self._buffers[name]).round_()
+            mask = local_shard(self._buffers[name])
+            if is_outvoted(mask):
+                self._say_once(name, OUTVOTED.format(name))
+            mask.round_()
 
     def _add_to_buffers(self, mixed: Sequence[Part], changes: Sequence[Part]) -> None:
         """Add the mixing's change to the buffers, so that they keep what they have gathered since

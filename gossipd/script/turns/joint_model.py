@@ -87,7 +87,9 @@ class ScoreCheck:
         with watching_classes(models, on_call), watching:
             answer = evaluate()
         has_own_weights = all(has_passed.values() or [*uses, expected.matches()])
-        if has_own_weights and self._calls_model and self._trained.exchanged() and not has_passed:
+        may_repeat = self._calls_model and bool(self._trained.exchanged())
+        # All processes decide alike, because `evaluate` is a collective operation.
+        if may_repeat and self._trained.ranks.all(has_own_weights and not has_passed):
             self._calls_model = False
             return self.checked(evaluate, expected)
         if not has_own_weights:

@@ -7,7 +7,7 @@ does not depend on the plan, and a script that joins or restarts later finds the
 from __future__ import annotations
 
 import weakref
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from gossipd.script.correction.correctable import searches_line
 from gossipd.script.hooks.gradient_hooks import GradientHooks
@@ -16,6 +16,9 @@ from gossipd.script.model.tensors import local_shard
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.optimization import batch_norm
 from gossipd.script.terminal import say
+
+if TYPE_CHECKING:
+    from torch import Tensor
 
 FIXED = "from round {} on, BatchNorm uses the joint statistics (gossipd manual training)"
 ENDS_EARLY = (
@@ -33,6 +36,7 @@ class JointStatistics:
         """Whether the script has taken a step with one of them in training mode."""
         self._trained = trained
         self._layers: list[Any] = []
+        self._changed: list[Any] = []  # those that were in training mode when they were fixed
         self._fixed_from = 0  # a round; 0 for never
         self._round = 0  # of the next step
         self._optimizers: Optimizers | None = None
@@ -58,8 +62,18 @@ class JointStatistics:
     def follow(self, round: int) -> None:
         """Prepare the layers for a step of this round."""
         self._round = round
-        if self._is_fixed:
-            batch_norm.fix(self._layers)
+        if not self._is_fixed:
+            self._restore_modes()
+            return
+        self._changed = self._changed or [layer for layer in self._layers if layer.training]
+        batch_norm.fix(self._layers)
+
+    def _restore_modes(self) -> None:
+        """Lightning restores a fixed layer's mode after a validation without calling `train`, so
+        the layer would seem frozen by the script."""
+        for layer in self._changed:
+            layer.training = any(module.training for module in self._trained.modules)
+        self._changed = []
 
     def after_step(self) -> None:
         if not self.has_training_layer:
@@ -75,6 +89,7 @@ class JointStatistics:
     def leave(self) -> None:
         """Give the layers back to the script."""
         self.begin_turn(0, None)
+        self._restore_modes()
 
     def _limit_gradients(self, optimizer: Any) -> None:
         """The round before the change only measures."""
@@ -88,8 +103,7 @@ class JointStatistics:
         if not (gradients := [each for each in gradients if each.layout == torch.strided]):
             return
         with torch.no_grad():
-            norm = torch.nn.utils.get_total_norm(gradients)
-            norm = norm.full_tensor() if hasattr(norm, "full_tensor") else norm
+            norm = _total_norm(gradients)
             # A fused optimizer gets its gradients with GradScaler's scale.
             if (scale := getattr(optimizer, "grad_scale", None)) is not None:
                 norm = norm / scale
@@ -98,3 +112,15 @@ class JointStatistics:
             for device in {gradient.device for gradient in gradients}:
                 shards = [local_shard(each) for each in gradients if each.device == device]
                 torch._foreach_mul_(shards, factor.to(device))
+
+
+def _total_norm(gradients: list[Tensor]) -> Tensor:
+    """Compute the norm of plain and distributed tensors, which torch takes only apart."""
+    import torch
+
+    by_mesh: dict[Any, list[Tensor]] = {}
+    for gradient in gradients:
+        by_mesh.setdefault(getattr(gradient, "device_mesh", None), []).append(gradient)
+    norms: list[Any] = [torch.nn.utils.get_total_norm(group) for group in by_mesh.values()]
+    wholes = [norm.full_tensor() if hasattr(norm, "full_tensor") else norm for norm in norms]
+    return wholes[0] if len(wholes) == 1 else torch.nn.utils.get_total_norm(wholes)

@@ -12,9 +12,10 @@ from torch.optim.swa_utils import update_bn
 import gossipd
 from gossipd.script.optimization import batch_norm
 from gossipd.script.optimization.batch_norm import MAX_RATIO, GradientLimit
+from gossipd.script.turns.joint_statistics import _total_norm
 from learner.imports import torchvision
 from learner.job.settings import Training
-from learner.protocol.messages import Contribution, Mix, RunLocal
+from learner.protocol.messages import Contribution, Evaluate, Mix, RunLocal
 
 ROUNDS = 4
 STEPS = 3
@@ -31,6 +32,7 @@ def run(learner, training, train, *, fixed_from=(3,) * ROUNDS, first=1):
         done, _ = learner.ask(RunLocal(round, fixed_from=fixed_from[round - 1]))
         reported.append(done.fixed_from)
         learner.ask(Mix(round, Contribution("me", 1.0), ()))
+        learner.ask(Evaluate())
     learner.finish()
     script.join(120.0)
     return script.ended(), reported
@@ -116,9 +118,11 @@ def test_lightning_keeps_it_over_its_validations(learner, training):
         loader = torch.utils.data.DataLoader(torch.randn(8, 2), 4)
         quiet = {"logger": False, "enable_checkpointing": False, "enable_progress_bar": False}
         trainer = lightning.Trainer(max_epochs=6, callbacks=[GossipCallback()], **quiet)
-        trainer.fit(Module(), loader, loader)
+        module = Module()
+        trainer.fit(module, loader, loader)
+        return module.norm.training
 
-    run(learner, training, train)
+    assert run(learner, training, train)[0]
     assert modes == OWN_THEN_FIXED
 
 
@@ -145,6 +149,19 @@ def test_a_script_that_holds_its_layer_still_is_left_alone(learner, training, mo
     script = script_of(layer, (2,), before_step=layer.eval)
     assert run(learner, training, script) == ([False] * 12, [0] * ROUNDS)
     assert not layer.training
+
+
+def test_a_layer_that_was_frozen_once_stays_so_over_evaluations(learner, training):
+    def train():
+        model = nn.Sequential(nn.Linear(2, 2), nn.BatchNorm1d(2).eval())
+        optimizer = torch.optim.SGD(model.parameters(), 0.01)
+        peer = gossipd.attach(model, optimizer, evaluate=dict)
+        while not peer.finished:
+            model(torch.randn(5, 2)).sum().backward()
+            optimizer.step()
+        return model[1].training
+
+    assert run(learner, training, train) == (False, [0] * ROUNDS)
 
 
 def test_a_script_that_ends_before_the_change_is_told(learner, training, capsys):
@@ -220,3 +237,16 @@ def test_copies_are_plain_and_statistics_can_be_estimated_anew():
 )
 def test_the_round_of_the_change(settings, fixed_from):
     assert Training(**settings).fixed_from == fixed_from
+
+
+def test_the_norm_covers_sharded_and_plain_gradients():
+    from torch.distributed.device_mesh import init_device_mesh
+    from torch.distributed.tensor import Shard, distribute_tensor
+
+    store = torch.distributed.HashStore()
+    torch.distributed.init_process_group("gloo", store=store, rank=0, world_size=1)
+    try:
+        sharded = distribute_tensor(torch.tensor([3.0]), init_device_mesh("cpu", (1,)), [Shard(0)])
+        assert _total_norm([sharded, torch.tensor([4.0])]) == 5
+    finally:
+        torch.distributed.destroy_process_group()

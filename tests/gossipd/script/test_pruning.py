@@ -6,6 +6,7 @@ from torch import nn
 from torch.nn.utils import prune
 
 import gossipd
+from gossipd.script.model.pruning import is_outvoted
 from learner.imports import torchvision
 from learner.protocol.messages import Failed, RunLocal, SaveCheckpoint, Snapshot
 from learner.script.shared_model import NamedTensors, stored_layout
@@ -48,6 +49,13 @@ def test_the_majority_decides_in_the_script_and_in_the_export(learner, training,
     learner.ask(SaveCheckpoint())
     exported = NamedTensors(stored_layout(folder / "checkpoints"), vector).state_dict()
     assert exported["weight_mask"].tolist() == [[0, 0, 0, 1]]
+
+
+@pytest.mark.parametrize(("zeros_of_partner", "is_told"), [(0, True), (18, False)])
+def test_a_script_is_told_if_pruning_is_outvoted(zeros_of_partner, is_told):
+    own = (torch.arange(40) >= 20).float()
+    partners = (torch.arange(40) >= zeros_of_partner).float()
+    assert is_outvoted((own + 2 * partners) / 3) == is_told
 
 
 def test_a_mask_that_is_made_later_is_refused(learner, training):

@@ -24,7 +24,9 @@ def batch(owner, step):
 
 def take_step(model, optimizer, x, y):
     optimizer.zero_grad()
-    nn.functional.mse_loss(model(x), y).backward()
+    loss = nn.functional.mse_loss(model(x.requires_grad_()), y)
+    (slopes,) = torch.autograd.grad(len(x) * loss, x, create_graph=True)
+    (loss + 0.1 * slopes.square().mean()).backward()  # with a gradient penalty
     optimizer.step()
 
 
