@@ -30,7 +30,7 @@ def add_masks(callbacks: list[Any]) -> None:
 
 def return_pruned(peer: Peer, module: Any, callbacks: list[Any]) -> None:
     """Load the final weights and masks again. The callbacks may have removed the masks by now."""
-    is_permanent = not prune.is_pruned(module)  # type: ignore[no-untyped-call]
+    is_permanent = not prune.is_pruned(module)
     # This changes the weights of a pruned model, so that the peer sees the need to restore it.
     callbacks[0].make_pruning_permanent(module)
     add_masks(callbacks)

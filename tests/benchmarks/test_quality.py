@@ -8,7 +8,7 @@ import torch
 
 from benchmarks.quality.__main__ import main
 from benchmarks.quality.report import print_report
-from benchmarks.quality.runs import EQUAL_TIME, EXCHANGES, Run, record
+from benchmarks.quality.runs import EQUAL_TIME, EXCHANGES, NEVER_WAITING, Run, record
 from benchmarks.quality.tasks import TASKS, Script, constant, steps_of
 from benchmarks.quality.worker import job_of, simulate
 from learner.job.sections.plan import PlanSettings
@@ -87,7 +87,7 @@ def test_all_methods_get_the_same_time(task, exchange_steps):
     times = set()
     for method in EXCHANGES[EQUAL_TIME]:
         run = Run(task, "constant", EQUAL_TIME, method, 1, steps_of(task))
-        waits = 1 if method == "streamed" else run.turns
+        waits = 1 if method in NEVER_WAITING else run.turns
         times.add(run.turns * run.turn_steps + waits * exchange_steps)
     (time,) = times
     assert 0 <= time - steps_of(task) < 3 * exchange_steps
