@@ -16,7 +16,7 @@ from typing import Any
 from learner.job.bases.pinning import MODEL_DEFAULTS, written_base
 from learner.job.data_sources import is_public
 from learner.job.defaults import as_submitted
-from learner.job.reading import default_script_job
+from learner.job.reading import default_script_job, job_from_table
 from learner.job.sections.plan import PlanSettings
 from learner.job.settings import Job
 from learner.schema import Declared, declared, toml_value
@@ -104,7 +104,7 @@ def kept_note(table: Table, job: Job) -> str:
     The checks of a job often advise to leave a key out. That does not help if the key comes from
     `job`, so this note goes with their problems.
     """
-    default_job = _default_like(job)
+    default_job = _with_chosen_plan(_default_like(job))
     resets = [
         f"{setting.name} = {toml_value(setting.value_in(default_job))}"
         for setting in _kept_settings(table, job)
@@ -117,7 +117,7 @@ def _kept_settings(table: Table, job: Job) -> list[Declared]:
     kept = _kept(table, job)
     named = _with_algorithm_section(table)
     derived = {(section, key) for (section, _), keys in DERIVED_KEYS.items() for key in keys}
-    default_job = _default_like(job)
+    default_job = _with_chosen_plan(_default_like(job))
     settings = []
     for setting in declared(Job):
         section = setting.section
@@ -159,7 +159,16 @@ def _kept(table: Table, job: Job) -> Table:
 
 
 def _default_like(job: Job) -> Job:
-    return default_script_job() if job.trains_script else Job()
+    """Return the values that the author of `job` gets without writing them."""
+    plain = default_script_job() if job.trains_script else Job()
+    if not job.privacy.secure_aggregation:
+        return plain
+    table = {"model": {"name": plain.model.name}, "privacy": {"secure_aggregation": True}}
+    return replace(job_from_table(table, source="the defaults"), privacy=plain.privacy)
+
+
+def _with_chosen_plan(job: Job) -> Job:
+    return replace(job, plan=plan_of(job))
 
 
 def _section(table: Table, name: str) -> Table:

@@ -66,9 +66,10 @@ def _has_gradients(job: Job) -> bool:
     return job.trains and sends_gradients(job.algorithm.name, job.algorithm.traits)
 
 
-def _has_record_counts(job: Job) -> bool:
+def _has_exact_count(job: Job) -> bool:
     # The leader's script may turn on the weighting by records when it fits a run.
-    return sizes.are_announced(job) or (_has_script(job) and not job.privacy.active)
+    is_exact = sizes.are_recorded_exactly(job) or job.trains_script
+    return job.trains and is_exact and not job.privacy.active
 
 
 DISCLOSURES = (
@@ -138,9 +139,9 @@ DISCLOSURES = (
     ),
     Disclosure(
         "record count",
-        "your number of training records",
-        _has_record_counts,
-        {"records": "how many records this site has, not the records themselves"},
+        "your exact number of training records",
+        _has_exact_count,
+        {},  # the kinds of "account" have it
     ),
     Disclosure(
         "end of improvement",
@@ -164,9 +165,10 @@ DISCLOSURES = (
     ),
     Disclosure(
         "account",
-        "the model's layout, and a signed account of each run",
+        "the model's layout, your rounded number of records, and each run's signed account",
         lambda job: job.trains,
         {
+            "records": "how many records this site has, not the records themselves",
             "tensors": "the names and shapes of the model's tensors",
             "statement": "this site's signed account of a run: its rounds, its number of records,"
             " and hashes of its data and model",

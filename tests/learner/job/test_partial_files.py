@@ -47,6 +47,20 @@ def test_all_else_keeps_its_value_and_stays_open_if_it_was(table):
     assert not is_unchanged(changed, job)
 
 
+def test_the_defaults_of_secure_aggregation_end_with_it():
+    secure = read(SCRIPT | {"privacy": {"secure_aggregation": True}})
+    assert kept_in_words({}, secure) == "privacy.secure_aggregation = true"
+    plain = read(completed({"privacy": {"secure_aggregation": False}}, secure))
+    assert flat(as_table(plain)) == flat(as_table(read(SCRIPT)))
+
+
+def test_a_plan_that_an_earlier_setting_has_ended_is_listed():
+    job = read(SCRIPT | {"gossip": {"wire": "int8"}})
+    table = {"gossip": {"wire": "auto"}}
+    assert kept_in_words(table, job) == "plan.auto = false"
+    assert "plan.auto = true" in kept_note(table, job)
+
+
 def test_defaults_that_depend_on_a_changed_setting_follow_it():
     secure = read(completed({"privacy": {"secure_aggregation": True}}, read(SCRIPT)))
     assert (secure.gossip.topology, secure.training.min_peers) == ("complete", 1)

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from gossipd.inputs.columns import is_missing, number
 from gossipd.inputs.missing_words import is_missing_word
-from gossipd.inputs.negatives import IN_BRACKETS, LABEL, with_minus
+from gossipd.inputs.negatives import BEFORE_MINUS, IN_BRACKETS, LABEL, with_minus
 from learner.data.tables.files.cells import Cells
 from learner.data.tables.files.notation import FORMATTED, tidy
 from learner.data.tables.files.quotes import Row
@@ -25,7 +25,7 @@ MIN_FIRST_ROWS = 100
 
 def signed_column(name: str, cells: Cells, notes: list[str]) -> Cells:
     """Rewrite the negative numbers of a column in standard form. Brackets can also mark an
-    estimate, so their reading is added to the `notes`."""
+    estimate, and a last minus an open range, so their reading is added to the `notes`."""
     changed = {text: signed for text in cells.texts if (signed := with_minus(text)) != text}
     if not changed:
         return cells
@@ -33,6 +33,10 @@ def signed_column(name: str, cells: Cells, notes: list[str]) -> Cells:
     numbers = [text for text in known if _is_number(changed.get(text, text))]
     if 2 * len(numbers) <= len(known) or all(map(LABEL.fullmatch, numbers)):
         return cells
+    if all(map(BEFORE_MINUS.fullmatch, numbers)):  # open ranges, such as 18.5- and 25.0-
+        return cells
+    if any(map(BEFORE_MINUS.fullmatch, changed)):
+        notes.append(f"{name} has numbers that end with a minus, which are read as negative")
     if any(map(IN_BRACKETS.fullmatch, changed)):
         notes.append(f"{name} has numbers in brackets, which are read as negative")
     return cells.with_texts(lambda text: changed.get(text, text))

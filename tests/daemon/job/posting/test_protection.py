@@ -54,6 +54,11 @@ def weakening(before, now, *, has_own_source=True):
     ("before", "now", "reason"),
     [
         (private(), SCRIPT, "drops differential privacy"),
+        (
+            TABLE,
+            TABLE | {"algorithm": {"weighting": "samples"}},
+            "exact number of training records",
+        ),
         (private(), private(epsilon=1.5), "raises ε from 1 to 1.5"),
         (private(), private(epsilon=0.5, delta=0.01), "raises δ from 1e-05 to 0.01"),
         (secure(min_peers=4), secure(min_peers=3), "lowers the smallest group from 4 to 3"),

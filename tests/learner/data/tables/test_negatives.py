@@ -67,7 +67,9 @@ def test_a_draft_reads_the_amounts(table, positive, negative, thousands, mark):
 
     amounts = table(with_outcome(map(written, AMOUNTS)), delimiter=";")
     assert fit(amounts, drafted(amounts)).values["x"].tolist() == AMOUNTS.tolist()
-    assert any("read as negative" in note for note in amounts.notes) == ("(" in negative)
+    assert any("read as negative" in note for note in amounts.notes) == (
+        "(" in negative or negative.endswith("-")
+    )
 
 
 @pytest.mark.parametrize(
@@ -87,6 +89,7 @@ def test_a_job_reads_its_numbers_also_in_a_few_rows(table, cells, numbers):
         ["(1)", "(2)", "(3)", "unknown"],
         ["(1) never", "(2) often", "3"],
         ["1", "2+", "2", "2-", "90-"],
+        ["18.5-", "25.0-", "30.0-"],
         ["home", "ward", "(4.5)"],
         ["\u20135 to 0", "0\u20135", "5\u201310"],
         ["(212) 555", "12 (3.4)", "(1.2", "(-1.2)", "7"],
