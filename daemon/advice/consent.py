@@ -40,7 +40,7 @@ Lines = list[tuple[str, str | None]]
 SHORT = 8  # an id is shortened to this many characters
 GRADIENTS = "the mean gradient of a round tells at least as much about your records as the model"
 ONLY_PARTNERS = "Only a round's partners get that gradient, but any recipient can become a partner"
-TIMES = "the times of your steps and transfers, to linked members that may train"
+TIMES = "the times of your steps and transfers, to the other members"
 ASKS_JOB = "Train this job on your data?"
 ASKS_MEMBERS = "Let these members count?"
 LATER_VERSIONS = "later versions with the same model, columns and privacy, even with new records"
@@ -256,7 +256,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
         "What leaves this machine": [
             ("sends", _what_is_sent(answer, neighbours)),
             ("gradients", _gradients(answer)),
-            ("reports", TIMES if answer.get("has_plan") else None),
+            ("reports", None if has_no_model else TIMES),
             ("tells", None if has_no_model else _what_counts_reveal(job)),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
         ],

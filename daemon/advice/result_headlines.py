@@ -99,8 +99,8 @@ def _has_best_model(progress: Progress) -> bool:
 
 
 def _has_ended_early(progress: Progress) -> bool:
-    """Whether the peers have agreed on an early end. Otherwise `ending.last_round` is 0."""
-    return bool(progress.ending.last_round)
+    """Whether the peers have agreed on an early end, before the job's rounds were done."""
+    return bool(progress.ending.last_round and progress.reason)
 
 
 def other_models(job: LocalJob) -> Remedy:

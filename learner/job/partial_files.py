@@ -13,6 +13,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from learner.job.algorithms import SCAFFOLD
 from learner.job.bases.pinning import MODEL_DEFAULTS, written_base
 from learner.job.data_sources import is_public
 from learner.job.defaults import as_submitted
@@ -105,6 +106,8 @@ def kept_note(table: Table, job: Job) -> str:
     `job`, so this note goes with their problems.
     """
     default_job = _with_chosen_plan(_default_like(job))
+    if job.trains_script:  # the default job leaves this choice to gossipd
+        default_job = replace(default_job, algorithm=replace(default_job.algorithm, name=SCAFFOLD))
     resets = [
         f"{setting.name} = {toml_value(setting.value_in(default_job))}"
         for setting in _kept_settings(table, job)

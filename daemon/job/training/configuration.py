@@ -145,7 +145,8 @@ class Configuration:
         # Fill in two versions: of the preparation, and of the rule that chooses the frozen layers.
         self._local.progress.model.freezing = await freezing.choose(self._local, posted, runs)
         job = job.prepared_by(preparation).frozen_by(self._local.progress.model.freezing)
-        if config.data.source:
+        source = "" if job.trains_script else config.data.source  # a script reads its own data
+        if source:
             # This peer's own data set is not partitioned.
             job = dataclasses.replace(
                 job, partition=dataclasses.replace(job.partition, kind="none")
@@ -162,7 +163,7 @@ class Configuration:
         self._site = self._site_in(job)
         return Configure(
             job=text,
-            source=config.data.source,
+            source=source,
             data_dir=str(config.datasets),
             part=part or 0,
             checkpoint_dir=str(self.folder(posted)),

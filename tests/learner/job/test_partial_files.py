@@ -54,6 +54,10 @@ def test_the_defaults_of_secure_aggregation_end_with_it():
     assert flat(as_table(plain)) == flat(as_table(read(SCRIPT)))
 
 
+def test_the_default_algorithm_of_a_script_is_named_as_scaffold():
+    assert 'algorithm.name = "scaffold"' in kept_note({}, read(SCRIPT | {"algorithm": "dpsgd"}))
+
+
 def test_a_plan_that_an_earlier_setting_has_ended_is_listed():
     job = read(SCRIPT | {"gossip": {"wire": "int8"}})
     table = {"gossip": {"wire": "auto"}}
