@@ -22,8 +22,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from gossipd.private import Secret
 from gossipd.script.processes.process_peers import ALONE
+from gossipd.secret_noise import Secret
 from learner import gpu_libraries, lab
 from learner.data.dataset import load_job
 from learner.errors import LearnerError

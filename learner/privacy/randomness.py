@@ -1,6 +1,6 @@
 """Random numbers for private training: they sample a step's records, and make its noise.
 
-A peer in a network draws them from `gossipd.private.Secret`, so that no attacker can know or repeat
+A peer in a network draws them from `gossipd.secret_noise`, so that no attacker can know or repeat
 them. The laboratory has no secrets, and draws them from the job's seed.
 """
 

@@ -20,8 +20,8 @@ from typing import Any
 import torch
 
 from gossipd.messages import NO_MESSAGE, Message
-from gossipd.private import Secret
 from gossipd.script.model import frozen
+from gossipd.secret_noise import Secret
 from gossipd.system.pages import release_heap
 from gossipd.system.scratch import Scratch
 from learner import algorithms

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor, nn
 
-from gossipd.private import add_noise
+from gossipd.secret_noise import add_noise
 from learner.data.disk.readers import Inputs
 from learner.errors import LearnerError
 from learner.job.settings import Job

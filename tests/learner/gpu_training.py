@@ -8,7 +8,7 @@ import torch
 from scipy import stats
 from torch import nn
 
-from gossipd import private
+from gossipd import secret_noise
 from learner.algorithms.scaffold_state import OwnState
 from learner.data.dataset import load_job
 from learner.errors import LearnerError
@@ -210,7 +210,7 @@ def test_a_private_step_keeps_its_gradient_on_the_device_and_no_seed_repeats_its
     job, drawn = job_of(model={"name": "mlp"}, privacy=PRIVATE), []
     for _ in range(2):
         torch.manual_seed(0)
-        trainer = one_peer(job, load_job(job), 0, NAME, private.Secret())
+        trainer = one_peer(job, load_job(job), 0, NAME, secret_noise.Secret())
         trainer.use_noise(1000.0)
         gpu.bytes_to_cpu = 0
         gradients, _ = trainer.compute.gradients_and_losses(trainer.x, [torch.arange(8)])
@@ -222,11 +222,11 @@ def test_a_private_step_keeps_its_gradient_on_the_device_and_no_seed_repeats_its
 @pytest.mark.parametrize("has_float64", [True, False])
 def test_the_noise_is_the_ciphers_and_the_sum_is_rounded_once(gpu, monkeypatch, has_float64):
     gpu.has_float64 = has_float64
-    monkeypatch.setattr(private, "PORTION", 64)
-    monkeypatch.setattr(private, "GPU_PORTION", 64)
+    monkeypatch.setattr(secret_noise, "PORTION", 64)
+    monkeypatch.setattr(secret_noise, "GPU_PORTION", 64)
     with monkeypatch.context() as patched:
-        patched.setattr(private.os, "urandom", bytes)
-        secret, same = private.Secret(), private.Secret()
+        patched.setattr(secret_noise.os, "urandom", bytes)
+        secret, same = secret_noise.Secret(), secret_noise.Secret()
     sums = torch.linspace(-1, 1, 201)[None]
-    private.add_noise(there := sums.to(NAME), secret.normal, torch.tensor(2.0), share=0.25)
+    secret_noise.add_noise(there := sums.to(NAME), secret.normal, torch.tensor(2.0), share=0.25)
     assert torch.equal(there.cpu(), (2 * same.normal(201) + sums / 4).float())

@@ -25,6 +25,7 @@ def leave_out_new_settings(commit, then, now):
             for old, new in zip(before["settings"], now[name]["settings"], strict=False):
                 if commit == "0410fba":  # its peers cannot train with today's: no digests meet
                     del old["text"]
+                old.pop("job.declines_plan", None)  # no setting: 0.9.0 derived it from the file
                 for key in new.keys() - old.keys():
                     del new[key]
 

@@ -1,5 +1,6 @@
 """Jobs with own code compute as in each release, and the names of the last manual remain."""
 
+import copy
 import json
 
 import pytest
@@ -42,7 +43,11 @@ def recording(pytestconfig):
 
 @pytest.fixture(scope="module")
 def today(folder):
-    return observed(TODAY, own_code_corpus.cases(), (), folder)["jobs"]
+    """BatchNorm keeps its own statistics, as when a daemon goes on with a release's run."""
+    cases = copy.deepcopy(own_code_corpus.cases())
+    for case in cases.values():
+        case["experiment"]["job"].setdefault("training", {})["batch_norm"] = "local"
+    return observed(TODAY, cases, (), folder)["jobs"]
 
 
 @pytest.mark.parametrize("commit", COMMITS)

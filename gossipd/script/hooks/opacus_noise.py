@@ -71,7 +71,7 @@ def _secret_normal() -> TorchFunctionMode:
     from torch.overrides import TorchFunctionMode
 
     try:
-        from gossipd.private import Secret, add_noise
+        from gossipd.secret_noise import Secret, add_noise
     except ImportError as error:
         raise Refused(NO_CIPHER) from error
 

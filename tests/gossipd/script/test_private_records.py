@@ -40,7 +40,7 @@ def loader_with(sampler):
     ],
 )
 def test_batches_have_the_loaders_records_and_its_size(monkeypatch, loader, records):
-    monkeypatch.setattr(gossipd.private.os, "urandom", bytes)
+    monkeypatch.setattr(gossipd.secret_noise.os, "urandom", bytes)
     _, _, optimizer, private_loader = attached(loader)
     batches = [batch.tolist() for _ in range(30) for (batch,) in private_loader]
     assert {record for batch in batches for record in batch} == set(records)

@@ -2,7 +2,7 @@
 
 import torch
 
-from gossipd import private
+from gossipd import secret_noise
 from gossipd.private import RandomBatches, Secret
 from learner.privacy.randomness import Repeatable
 
@@ -21,7 +21,7 @@ def test_secret_numbers_are_uniform_and_normal():
 
 
 def test_no_two_sources_and_no_two_portions_are_equal(monkeypatch):
-    monkeypatch.setattr(private, "PORTION", 64)
+    monkeypatch.setattr(secret_noise, "PORTION", 64)
     first, second = Secret().normal(256), Secret().normal(256)
     assert len(torch.cat([first, second]).unique()) == 512
 
@@ -34,7 +34,7 @@ def test_a_long_stream_goes_on_with_another_key(monkeypatch):
 
 
 def test_a_stream_does_not_end_early_whatever_was_drawn_for_it(monkeypatch):
-    monkeypatch.setattr(private.os, "urandom", lambda count: b"\xff" * count)
+    monkeypatch.setattr(secret_noise.os, "urandom", lambda count: b"\xff" * count)
     assert len(Secret().normal(1000).unique()) == 1000
 
 

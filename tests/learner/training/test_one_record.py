@@ -20,7 +20,7 @@ from torch import nn
 from gossipd.bases.bodies import quietly
 from gossipd.bases.pinning import described
 from gossipd.bases.storage import find, user_bases_dir
-from gossipd.private import Secret
+from gossipd.secret_noise import Secret
 from learner.data.dataset import load_job
 from learner.data.disk import readers
 from learner.errors import LearnerError

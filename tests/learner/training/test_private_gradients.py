@@ -4,7 +4,7 @@ import pytest
 import torch
 from torch import nn
 
-from gossipd.private import Secret
+from gossipd.secret_noise import Secret
 from learner.errors import LearnerError
 from learner.job.settings import Job, Model, Optimizer, Privacy, Robust, Training
 from learner.model import networks

@@ -31,7 +31,7 @@ ROUNDS = 3
 torch.set_num_threads(1)
 torchvision()  # which the trainers import
 # The same noise and batches for all programs, and a quick search for the amount of noise.
-gossipd.private.os = types.SimpleNamespace(urandom=bytes)
+sys.modules.get("gossipd.secret_noise", gossipd.private).os = types.SimpleNamespace(urandom=bytes)
 budget._epsilon = lambda history, delta: sum(rate / noise * n for noise, rate, n in history)
 
 
