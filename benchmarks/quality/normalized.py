@@ -50,6 +50,21 @@ def narrow_resnet() -> nn.Module:
     )
 
 
+def plain_network() -> nn.Module:
+    """Fourteen convolutions without shortcuts, which train well only with batch statistics."""
+    width = 16
+    layers = (
+        normed_convolution(width if depth else 1, width, stride=2 if depth in (1, 7) else 1)
+        for depth in range(14)
+    )
+    return nn.Sequential(
+        *(nn.Sequential(layer, nn.ReLU()) for layer in layers),
+        nn.AdaptiveAvgPool2d(1),
+        nn.Flatten(),
+        nn.Linear(width, 10),
+    )
+
+
 def mobilenet() -> nn.Module:
     """torchvision's MobileNetV2, with six narrow blocks."""
     blocks = [[1, 8, 1, 1], [4, 16, 2, 1], [4, 24, 3, 2]]

@@ -271,6 +271,7 @@ LATER_TASKS = {
 _resnet = partial(
     Task, model=normalized.narrow_resnet, rate=0.03, optimizer=sgd, batch=16, steps=960
 )
+_plain = partial(Task, model=normalized.plain_network, rate=0.1, optimizer=sgd, batch=16, steps=960)
 _pretrained = partial(Task, model=normalized.pretrained_resnet, rate=0.001, batch=16, steps=300)
 
 
@@ -299,6 +300,8 @@ NORMALIZED_TASKS = {
     "densenet": Task(partial(fashion, side=28), normalized.densenet, 0.05, sgd, batch=16),
     "unet": Task(records.discs, normalized.UNet, 0.003, batch=8, score=dice),
     "table": Task(records.lab_values, normalized.table_network, 0.003),
+    "plain": _plain(fashion),
+    "plain-iid": _plain(partial(fashion, alpha=records.EQUAL)),
     "pretrained": _pretrained(partial(fashion, side=28)),
     "pretrained-iid": _pretrained(partial(fashion, side=28, alpha=records.EQUAL)),
 }

@@ -26,7 +26,8 @@ The fields of `done`:
 - `steps`: the number of steps in the turn. It may be 0 if `ends` is true;
 - `writes`: whether it has weights to write. Those of earlier legs need no further step;
 - `grows`: whether it needs a turn without legs, for further layers or because of its writes;
-- `batch_norm`: whether it trains a BatchNorm layer whose statistics are to be fixed;
+- `batch_norm`: whether it trains a BatchNorm layer whose statistics are exchanged;
+- `offset`: whether these lie beside the joint ones;
 - `loss`, `first_loss`: the mean loss and the first loss, or null;
 - `figures`: the script's metrics;
 - `steps_s`, `step_s`: the seconds of all the turn's steps, and of a typical step;

@@ -110,7 +110,12 @@ class Asynchronous:
     @property
     def has_joint_statistics(self) -> bool:
         """As in `Lockstep`."""
-        return self.peers[0].trainer.has_batch_norm and self.peers[0].trainer.fixed_from > 0
+        return self._fixed_from > 0
+
+    @property
+    def _fixed_from(self) -> int:
+        training = self.peers[0].settings.training
+        return training.fixed_from(peer.trainer.offset_round for peer in self.peers)
 
     @property
     def x(self) -> Tensor:
@@ -154,6 +159,8 @@ class Asynchronous:
         algorithm = self.peers[peer]
         number = self.completed[peer] + 1
         self._sites.tell(algorithm.trainer)
+        if algorithm.trainer.has_batch_norm:
+            algorithm.trainer.fixed_from = self._fixed_from
         algorithm.trainer.begin(number, rests=algorithm.settings.rests(number))
         # `snapshot` takes the local optimizer steps, and returns the message.
         own = dense(round_of(algorithm).snapshot(number), algorithm.message_values)

@@ -184,7 +184,7 @@ class RealExchanges(Lockstep):
             rests=self._job.rests(round),
             turn=peer.turn,
             leg=leg,
-            fixed_from=self._job.training.fixed_from,
+            fixed_from=self._fixed_from,
         )
         message = take_steps(command, peer.algorithm, peer.exchange)
         progress = peer.algorithm.take_progress()

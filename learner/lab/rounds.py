@@ -145,8 +145,12 @@ class Lockstep:
     @property
     def has_joint_statistics(self) -> bool:
         """Whether the model has BatchNorm layers that train with the statistics of all peers."""
-        trainers = (batch.trainer for batch in self.peer_batches)
-        return any(trainer.has_batch_norm and trainer.fixed_from for trainer in trainers)
+        return 0 < self._fixed_from <= self.round
+
+    @property
+    def _fixed_from(self) -> int:
+        rounds = (batch.trainer.offset_round for batch in self.peer_batches)
+        return self._job.training.fixed_from(rounds)
 
     @property
     def x(self) -> Tensor:
@@ -253,9 +257,11 @@ class Lockstep:
         """Do the round's local training. Returns all messages, float32 [n, m], with zeros for
         absent peers.
         """
+        fixed_from = self._fixed_from
         for batch, is_present in presence:
             if is_present:
                 self._sites.tell(batch.trainer)
+                batch.trainer.fixed_from = fixed_from
                 batch.trainer.begin(self.round, rests=self._job.rests(self.round))
         return self._stacked(list(self.for_each(self._messages_of, presence)))
 

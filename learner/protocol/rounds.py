@@ -75,7 +75,8 @@ class LocalDone:
     can_stream: bool = False  # whether the script can take a turn in legs
     max_partners: int | None = None  # whose whole models fit into the memory; None for any
     has_fragment: bool = False  # whether streaming has left a change to send, even without steps
-    fixed_from: int = 0  # as in RunLocal, or 0 if the model has no such layer
+    has_batch_norm: bool = False  # this and the next are as in `LocalTraining`
+    offset_round: int = 0
 
     @property
     def has_change(self) -> bool:

@@ -98,7 +98,8 @@ class ScriptTrainer:
         self.turn = UNPLANNED  # the turn's span and overlap, which the caller sets before `begin`
         self.leg: Leg | None = None  # the same for a streamed turn's next steps
         self.has_fragment = False  # whether there is a change to send, even without steps
-        self.fixed_from = job.training.fixed_from
+        self.fixed_from = 0
+        self.offset_round = 0
         self.has_batch_norm = False
         self._incomplete_rounds = 0
         self._drawn = 0
@@ -313,6 +314,9 @@ class ScriptTrainer:
         script.has_ended = done["ends"]
         script.needs_whole_turn = done["grows"]
         self.has_batch_norm |= bool(done.get("batch_norm"))
+        if done.get("offset") and not self.offset_round:
+            # The others may begin their next turn before they hear of it.
+            self.offset_round = self._round + 2 * self.turn.span
         # Only clients of Flower report their size after a turn, and each turn uses all their data.
         if samples := done["samples"]:
             script.samples = samples

@@ -347,7 +347,8 @@ class Session:
             can_stream=self._script is not None and self._script.attached.can_stream,
             max_partners=None if self._script is None else self._script.attached.max_partners,
             has_fragment=self._script is not None and self._script.has_fragment,
-            fixed_from=command.fixed_from if self._trainer.has_batch_norm else 0,
+            has_batch_norm=self._trainer.has_batch_norm,
+            offset_round=self._trainer.offset_round,
         )
         if clock is not None:
             reply = dataclasses.replace(reply, effective_steps=clock.counted, scale=clock.scale)

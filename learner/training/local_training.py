@@ -126,6 +126,11 @@ class LocalTraining(Protocol):
     def __len__(self) -> int: ...
 
     @property
+    def offset_round(self) -> int:
+        """0 until this peer finds that its BatchNorm statistics lie beside the joint ones. Then the
+        first round by which the others can know that."""
+
+    @property
     def x(self) -> Tensor:
         """The models, float32 [n, d]."""
 

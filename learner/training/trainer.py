@@ -48,6 +48,7 @@ from learner.training.correction import GradientCorrection
 from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 from learner.training.gradients import Computation
+from learner.training.joint_statistics import JointStatistics
 from learner.training.local_training import Correction, EditResult, Progress, State
 from learner.training.optimizers import Penalty, rate
 from learner.training.outliers import Batch, BatchGuard
@@ -114,7 +115,7 @@ class Trainer:
         """`batches` and `samples` (the number of training records) have one entry for each peer.
         `frozen`, bool [d], is true for the values that never change. `shares`, float32, has
         a factor of the learning rate for each value of the parameters. `batch_norms` are the layers
-        whose statistics are fixed in the run's second half.
+        whose statistics `fixed_from` fixes.
         """
         self.x = x
         self.layout = layout
@@ -126,10 +127,9 @@ class Trainer:
         self._frozen = frozen
         self._penalty = penalty
         self._lr_multipliers = shares
-        self.fixed_from = training.fixed_from
+        self.fixed_from = 0
         self.has_batch_norm = bool(batch_norms)
-        self._batch_norms = batch_norms
-        self._gradient_limit = batch_norm.GradientLimit()
+        self._statistics = JointStatistics(batch_norms)
         # The parameters of all peers, as the optimizer's only tensor. It is a view of `x`, so a
         # step of the optimizer changes `x`.
         self._parameters = torch.nn.Parameter(x[:, : layout.trained], requires_grad=False)
@@ -250,6 +250,7 @@ class Trainer:
                 self._take_sites(self._next_sites)
             self._round = round
             self._schedule_step = (round - 1) * self.round_steps
+        self._statistics.after_mixing(self._buffers, round + 1)
         if self._ahead is not None:
             ahead = self._ahead
             self._ahead = None
@@ -263,7 +264,16 @@ class Trainer:
             if ahead.round == round:
                 self._schedule_step += ahead.steps
         self._schedule_step_at_begin = self._schedule_step
-        (batch_norm.fix if self._is_fixed(round) else batch_norm.release)(self._batch_norms)
+        (batch_norm.fix if self._is_fixed(round) else batch_norm.release)(self._statistics.layers)
+
+    @property
+    def offset_round(self) -> int:
+        """As in `LocalTraining`."""
+        return self._statistics.offset_round
+
+    @property
+    def _buffers(self) -> Tensor:
+        return self.x[:, self.layout.trained :]
 
     def _is_fixed(self, round: int) -> bool:
         """Whether the model has BatchNorm, with fixed statistics in this round."""
@@ -274,7 +284,9 @@ class Trainer:
         if not self._is_fixed(self._round + 1):
             return gradients
         norm = torch.linalg.vector_norm(gradients)
-        return gradients.mul_(self._gradient_limit.factor(norm, limits=self._is_fixed(self._round)))
+        return gradients.mul_(
+            self._statistics.limit.factor(norm, limits=self._is_fixed(self._round))
+        )
 
     @contextmanager
     def ahead(self) -> Iterator[int]:
@@ -300,6 +312,7 @@ class Trainer:
             self._round + 1, steps, change, buffers, tuple(self._losses[loss_count_before:])
         )
         self.put(sent)
+        self._statistics.after_step(self._buffers)
         self._schedule_step = schedule_step_before
         self._losses = self._losses[:loss_count_before]
 
@@ -459,8 +472,7 @@ class Trainer:
         # `sites` is saved only if something depends on it.
         if self._sites and (self._training.passes or self._penalty or self._lr_factor != 1):
             tensors["sites"] = torch.tensor(self._sites)
-        if self._gradient_limit.state is not None:
-            tensors["gradient_limit"] = self._gradient_limit.state
+        tensors |= {f"batch_norm.{key}": v for key, v in self._statistics.state().items()}
         if self._ahead is not None:
             tensors |= {f"ahead.{key}": v for key, v in self._ahead.state().items()}
         if not copy:
@@ -489,7 +501,7 @@ class Trainer:
         self._schedule_step = self._schedule_step_at_begin = int(state["steps"])
         # Older checkpoints have no round.
         self._round = int(state["round"]) if "round" in state else NO_ROUND
-        self._gradient_limit.state = state.get("gradient_limit")
+        self._statistics.restore(select_prefix("batch_norm.", state))
         ahead = select_prefix("ahead.", state)
         self._ahead = Ahead.restored(ahead) if ahead else None
         self._correction.restore(select_prefix("correction.", state), self.x.device)
@@ -506,6 +518,7 @@ class Trainer:
         if not bool(torch.isfinite(losses).all()):
             raise LearnerError("model", DIVERGED)
         self._losses.append(losses)
+        self._statistics.after_step(self._buffers)
         if self._penalty is None:
             return gradients
         gradients = self._penalty.added(

@@ -77,6 +77,9 @@ class Script(unreliable_peers.Script):
         optimizer = torch.optim.SGD(groups, 0.02, momentum=0.8)
         optimizer.register_step_post_hook(lambda *_: model.first.weight.data.clamp_(-BOUND, BOUND))
         own = torch.nonzero(self.y % 4 == owner.number % 4)[:, 0]
+        if owner.has_all_classes:
+            own = torch.arange(len(self.y))
+            random.manual_seed(owner.number)
 
         def evaluate():
             if self.peer and self.peer.is_joint:  # the first of a step; comparisons may follow

@@ -13,6 +13,8 @@ from tests.daemon.unreliable_peers import begin, finish
 
 pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
+ROUNDS = 48
+
 
 def watch_modes(network):
     """Return, for each owner, whether BatchNorm was in training mode, by the run's step."""
@@ -37,17 +39,17 @@ def watch_modes(network):
     ids=["streamed", "whole", "secure"],
 )
 async def test_all_change_with_the_same_step_and_share_the_statistics(peers, sections):
-    network = Network(lines_of("abc", 0.3), rounds=16, **sections)
+    network = Network(lines_of("abc", 0.3), rounds=ROUNDS, **sections)
     modes = watch_modes(network)
     async with peers() as start:
         await network.train(start)
         first, *others = (script.model.with_statistics() for script in network.final_scripts())
         assert all(model.equal(first) for model in others)
         for owner in network.owners:
-            assert modes[owner.name] == {step: step < 8 * STEPS for step in range(16 * STEPS)}
-            assert {row["joint_statistics_from"] for row in owner.all_rows} == {9}
+            assert modes[owner.name] == {step: step < 24 * STEPS for step in range(ROUNDS * STEPS)}
+            assert {row.get("joint_statistics_from") for row in owner.all_rows} == {None, 25}
             shown = dict(progress(owner.peer.progress.to_json() | {"untrained_parts": []}))
-            assert shown["BatchNorm"] == "trained with the joint statistics since round 9"
+            assert shown["BatchNorm"] == "trained with the joint statistics since round 25"
 
 
 @pytest.mark.parametrize("event", ["join", "restart"])
@@ -81,6 +83,18 @@ async def test_a_run_of_an_earlier_release_keeps_its_own_statistics(peers, monke
         await finish(network.owners, 3000)
         assert all(all(by_step.values()) for by_step in modes.values())
         assert network.owners[0].peer.progress.to_json()["joint_statistics_from"] is None
+
+
+async def test_owners_with_equal_data_keep_their_own_statistics(peers):
+    network = Network(lines_of("abc", 0.3), rounds=ROUNDS)
+    modes = watch_modes(network)
+    for owner in network.owners:
+        owner.has_all_classes = True
+    async with peers() as start:
+        await network.train(start)
+        for owner in network.owners:
+            assert set(modes[owner.name].values()) == {True}
+            assert not any(row.get("joint_statistics_from") for row in owner.all_rows)
 
 
 async def test_a_single_owner_keeps_its_own_statistics(peers):

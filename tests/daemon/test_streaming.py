@@ -47,6 +47,7 @@ class Network(test_plans.Network):
         owner = super().new_owner(name)
         owner.script_class = streaming_script.Script
         owner.spoilt = {}
+        owner.has_all_classes = False
         owner.on_model = lambda model: None
         owner.after_step = lambda model, optimizer, step: None
         owner.after_loop = lambda model: None

@@ -63,7 +63,6 @@ class Setup:
     has_plan: Callable[[], bool] = lambda: False
     mixes_with_all: Callable[[], bool] = lambda: False
     max_owners: Callable[[], int] = lambda: MAX_OWNERS
-    fixes_statistics: Callable[[], bool] = lambda: False  # as in `Choice`
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ Rules kept here:
 - a peer whose model improves again withdraws its proposal, unless the last round is decided;
 - a peer whose held-out records are too few to split, or below its threshold for small cells,
   *abstains*: it leaves the decision to the others. If all abstain, the job trains all its rounds;
-- rounds do not count before BatchNorm's statistics are fixed, which may raise the scores much;
+- rounds do not count before BatchNorm's statistics may be fixed, which may raise the scores much;
 - all proposals are stored, so that a peer does not continue training after a restart.
 """
 
@@ -85,7 +85,7 @@ class Patience:
 
     def _follow(self, result: RoundResult, *, stale_rounds: int) -> None:
         """Propose a last round once the best model is `stale_rounds` old, or else withdraw it."""
-        rounds_since_change = result.round - (result.joint_statistics_from or 0)
+        rounds_since_change = result.round - (result.joint_statistics_from or result.earliest_fixed)
         if min(stale_rounds, rounds_since_change) < self._patience_rounds:
             self._propose(NO_PROPOSAL)
         elif self._progress.ending.ends_at in (NO_PROPOSAL, ABSTAINS):

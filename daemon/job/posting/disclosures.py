@@ -66,6 +66,11 @@ def _has_gradients(job: Job) -> bool:
     return job.trains and sends_gradients(job.algorithm.name, job.algorithm.traits)
 
 
+def _may_fix_statistics(job: Job) -> bool:
+    may_have_layers = job.trains and job.model.may_have_batch_norm and not job.privacy.active
+    return may_have_layers and job.training.earliest_fixed > 0
+
+
 def _has_exact_count(job: Job) -> bool:
     # The leader's script may turn on the weighting by records when it fits a run.
     is_exact = sizes.are_recorded_exactly(job) or job.trains_script
@@ -87,7 +92,7 @@ DISCLOSURES = (
             "sketch": "a few sums of the weights, which tell whether two models are equal",
             "result": "the mean of all sites' changes of a slice of the model",
         },
-        covers=("masked updates", "joint models"),
+        covers=("masked updates", "joint models", "batch norm"),
     ),
     Disclosure(
         "masked updates",
@@ -148,6 +153,12 @@ DISCLOSURES = (
         "when the model stops improving on your records",
         lambda job: job.trains and job.training.patience > 0,
         {"end": "the round in which training could end"},
+    ),
+    Disclosure(
+        "batch norm",
+        "whether your BatchNorm statistics differ from the joint ones, if the model has any",
+        _may_fix_statistics,
+        {"batch-norm": "the round in which this site found that its BatchNorm statistics differ"},
     ),
     Disclosure(
         "script",

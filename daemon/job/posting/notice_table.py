@@ -28,7 +28,7 @@ log = logging.getLogger("gossipd.train")
 
 # Overflow rule: further notices are ignored.
 MAX_BYTES = 16 << 20  # the limit for the texts of all notices together
-MAX_TOPICS = 32  # The limit for one member. It leaves room for the topics of later releases.
+MAX_TOPICS = 64  # The limit for one member. It leaves room for the topics of later releases.
 # The margin lets a notice about an added job fit into a note when it is wrapped in an `InJob`.
 MAX_NOTICE_BYTES = MAX_NOTE_BYTES - 64
 

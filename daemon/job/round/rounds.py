@@ -41,6 +41,7 @@ from daemon.job.monitors.evaluator import Evaluator
 from daemon.job.monitors.monitor import Meter
 from daemon.job.privacy.ledger import Ledger
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
+from daemon.job.round.changeover import Changeover
 from daemon.job.round.counter import RoundCounter
 from daemon.job.round.known_sizes import KnownSizes
 from daemon.job.round.legs import Exchanged, as_one_turn
@@ -68,6 +69,7 @@ class Rounds:
         counter: RoundCounter,
         ledger: Ledger,
         paces: Paces,
+        changeover: Changeover,
         meters: Sequence[Meter],
         lies: bool,
     ) -> None:
@@ -77,7 +79,7 @@ class Rounds:
         configured = setup.configured
         self._local = local
         self._job = job
-        self._fixes_statistics = setup.fixes_statistics
+        self._changeover = changeover
         self._size_bytes = configured.message_bytes
         self._exchange = exchange
         self._work = work
@@ -189,8 +191,6 @@ class Rounds:
         local = self._local
         turn = self._exchange.turn
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
-        is_alone = not (local.progress.position.had_partners or local.trainers.count_others())
-        is_joint = self._fixes_statistics() and not is_alone
         command = RunLocal(
             number,
             restart=restart,
@@ -201,11 +201,12 @@ class Rounds:
             effective_steps=self._paces.effective_steps(number),
             turn=turn,
             leg=self._exchange.history.leg,
-            fixed_from=self._job.training.fixed_from if is_joint else 0,
+            fixed_from=self._changeover.fixed_from,
         )
         self._exchange.on_steps_begin()
         done, vectors = await self._work.train(command)
         self._paces.announce(number, done.steps)
+        self._changeover.ask(done.offset_round)
         if self._exchange.is_all_or_nothing:
             self._announce_spent(not done.steps and (done.ended or self._ledger.is_spent))
         if done.steps:
@@ -387,7 +388,8 @@ class Rounds:
             steps_s=done.steps_s or None,
             plan=gathered.plan,
             step_factor=round(done.step_factor, 4) if done.step_factor < 1 else None,
-            joint_statistics_from=done.fixed_from or None,
+            joint_statistics_from=self._changeover.fixed_from or None,
+            earliest_fixed=self._changeover.earliest if done.has_batch_norm else 0,
             early_s=gathered.early_s,
             exchange_s=gathered.exchange_s,
             slow_peers=gathered.slow,

@@ -66,7 +66,7 @@ class RoundResult:
     steps_s: float | None = None  # a script's time in its steps, as it has measured that
     plan: ExchangePlan | None = None  # None for an ordinary exchange
     step_factor: float | None = None  # by which `scaffold` has shortened the round's change
-    joint_statistics_from: int | None = None  # the round, if the model has BatchNorm
+    joint_statistics_from: int | None = None  # the round, if BatchNorm is to change over
     # Set only in the earlier rounds of a longer turn: the last round, which has the exchange.
     exchange_round: int | None = None
 
@@ -74,6 +74,7 @@ class RoundResult:
     early_s: float = 0.0  # how much earlier half of the partners finished their local training
     exchange_s: float = 0.0  # the duration of an exchange that the round did not wait for
     slow_peers: tuple[str, ...] = ()  # the ids of the partners that `slow` counts
+    earliest_fixed: int = 0  # as in `Training`, or 0 if the model has no BatchNorm
     has_others: bool = False  # whether the network has other peers that train
     sits_out: bool = False  # this peer's change is not in the joint model of this round
     is_restored: bool = False  # read from the store after a restart
@@ -198,6 +199,7 @@ _NOT_STORED = (
     "early_s",
     "exchange_s",
     "slow_peers",
+    "earliest_fixed",
     "has_others",
     "sits_out",
     "is_restored",

@@ -70,6 +70,8 @@ FIGURES = _declare("figures", values.SCALES, reveals_metrics=True)
 RESULTS = _declare("results", TEXT, is_stored=True, reveals_metrics=True)
 # The round in which a peer would stop early, because the mixed model has stopped improving.
 END = _declare("end", values.LAST_ROUND, is_stored=True, reveals_metrics=True)
+# That a member's BatchNorm statistics lie beside the joint ones, and from which round all know it.
+BATCH_NORM = _declare("batch-norm", values.ROUND_COUNT, is_stored=True, reveals_metrics=True)
 # How many training records a member has.
 RECORDS = _declare("records", values.RECORD_COUNT, is_stored=True, reveals_metrics=True)
 # How much a member has trained in a run, for the run's provenance.

@@ -39,6 +39,7 @@ from daemon.job.processes.learner_process import (
     LearnerFailed,
 )
 from daemon.job.processes.pending_files import PendingFiles
+from daemon.job.round.changeover import Changeover
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
 from daemon.job.round.paces import Paces
@@ -111,6 +112,7 @@ class Loop:
         files: PendingFiles,
         ledger: Ledger,
         paces: Paces,
+        changeover: Changeover,
         final_models: FinalModels,
         owners: RunOwners,
         optimizers: OptimizerCheck,
@@ -181,6 +183,7 @@ class Loop:
             counter=counter,
             ledger=ledger,
             paces=paces,
+            changeover=changeover,
             meters=meters,
             lies=start.lies,
         )

@@ -39,6 +39,7 @@ from daemon.job.processes.learner_process import (
 )
 from daemon.job.processes.pending_files import PendingFiles
 from daemon.job.processes.reach import readable, written_for
+from daemon.job.round.changeover import Changeover
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
 from daemon.job.round.modes import exchange_of
@@ -148,7 +149,6 @@ class Run:
             has_plan=is_planned,
             mixes_with_all=lambda: choice().mixes_with_all,
             max_owners=lambda: choice().max_owners,
-            fixes_statistics=lambda: choice().fixes_statistics,
         )
         exchange_class = exchange_of(job)
         self.exchange = exchange_class(setup)
@@ -193,6 +193,9 @@ class Run:
             files=self._files,
             ledger=self.ledger,
             paces=Paces(local, notices, job, run),
+            changeover=Changeover(
+                local, notices, job.training, is_on=lambda: choice().fixes_statistics
+            ),
             final_models=final_models,
             owners=self._owners,
             optimizers=OptimizerCheck(local, watched, notices, start.posted),

@@ -6,7 +6,8 @@ the middle of a run, the layers use the mean, which then stays *fixed* (Zhong et
 Batch Normalization Great in Federated Deep Learning").
 
 Without batch statistics, nothing holds the activations' scale, and a learning rate that was safe
-may diverge. So `GradientLimit` keeps the gradients near the norm that they had before.
+may diverge. So `GradientLimit` keeps the gradients near the norm that they had before. Deep
+networks still learn worse, so the statistics are fixed only if `Offset` finds that owners differ.
 
 Rules kept here:
 - a fixed layer is in evaluation mode, whatever `train` is called with. PyTorch's class is patched
@@ -27,6 +28,9 @@ if TYPE_CHECKING:
 
 MAX_RATIO = 1.5  # of a gradient's norm to the typical one
 MEMORY_STEPS = 100  # the typical norm is a geometric mean over about this many steps
+# Of an owner's moves, by `Offset`. Equal data give under 0.03 in the long run. With other classes
+# or scanners, the most distant owner has 0.25 to 0.45.
+MIN_AGREEMENT = 0.1
 
 # The fixed layers, each with the mode that was last asked of it.
 _asked_modes: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
@@ -106,3 +110,37 @@ class GradientLimit:
         steps = (steps + counts).clamp(max=MEMORY_STEPS)
         self.state = torch.stack([log_typical + (excess - cut) / steps.clamp(min=1), steps])
         return torch.exp(-cut)
+
+
+class Offset:
+    """Finds whether an owner's running statistics lie beside the joint ones by more than chance.
+
+    An exchange moves each statistic from the owner's value to the joint one. How far says little,
+    because the owners' weights drift apart with equal data too. But then the direction is a coin
+    toss, while other data give the same direction again and again. So this counts how often two
+    moves of one statistic agree.
+    """
+
+    def __init__(self) -> None:
+        # [2, statistics]: the sum of each one's directions, and the number of its moves.
+        self.state: Tensor | None = None
+
+    def add(self, moves: Tensor) -> None:
+        """Take in how an exchange has changed the statistics, without waiting for their device."""
+        import torch
+
+        directions = moves.flatten().sign().float()
+        added = torch.stack([directions, directions.abs()])
+        if self.state is not None and self.state.shape == added.shape:
+            added += self.state.to(added.device)
+        self.state = added
+
+    @property
+    def is_lasting(self) -> bool:
+        if self.state is None:
+            return False
+        sums, moves = self.state
+        agreeing = (sums.square() - moves).sum()  # ordered pairs that agree, less those that differ
+        pairs = (moves * (moves - 1)).sum()
+        # Neighbouring moves also agree with equal data, but add less than one pair for each move.
+        return bool(agreeing > moves.sum().maximum(MIN_AGREEMENT * pairs))

@@ -129,8 +129,10 @@ class Handover:
             self._recovery.judge_only((turn.leg.weights, self._streamed))
 
     def schedule_statistics(self, attachment: Attachment, turn: Turn) -> None:
-        fixed_from = turn.fixed_from if attachment.welcome.exchanges_buffers else 0
-        self.statistics.begin_turn(fixed_from, self._recovery.optimizers)
+        buffers = attachment.welcome.exchanges_buffers
+        self.statistics.begin_turn(
+            turn.fixed_from, self._recovery.optimizers, exchanges_buffers=buffers
+        )
 
     def judge_whole_model(self) -> None:
         """Let `are_finite` and `measure` look at all weights, even after a leg."""
@@ -348,7 +350,11 @@ class Handover:
         self._arrived = [(0, dimension(self._weights.parameters))]
         # Some optimizers keep their own copies of the weights, such as Lookahead's slow weights.
         # These move by as much as the weights. If the whole model is replaced, they become equal.
-        with self.mistakes.mixing(), moving_along(self._optimizers):
+        with (
+            self.mistakes.mixing(),
+            self.statistics.mixing(changed),
+            moving_along(self._optimizers),
+        ):
             if keeps_steps and changed is not None:
                 self._weights.add(mixed, sent, buffers=buffers, ranges=changed)
             else:
@@ -362,7 +368,11 @@ class Handover:
     def apply_fragments(self, changed: Ranges) -> bool:
         """Overwrite these ranges of the script's weights by the joint model's. Returns whether they
         have the last fragment, with which a turn's exchange ends."""
-        with self.mistakes.mixing(), moving_along(self._optimizers):
+        with (
+            self.mistakes.mixing(),
+            self.statistics.mixing(changed),
+            moving_along(self._optimizers),
+        ):
             arrived = self._streamed.load(changed)
         self._arrived += arrived
         return any(stop == dimension(self._weights.parameters) for _, stop in arrived)

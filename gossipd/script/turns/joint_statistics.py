@@ -7,12 +7,14 @@ does not depend on the plan, and a script that joins or restarts later finds the
 from __future__ import annotations
 
 import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.correction.correctable import searches_line
 from gossipd.script.hooks.gradient_hooks import GradientHooks
 from gossipd.script.hooks.optimizers import Optimizers
-from gossipd.script.model.tensors import local_shard
+from gossipd.script.model.tensors import Ranges, dimension, local_shard
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.optimization import batch_norm
 from gossipd.script.terminal import say
@@ -43,19 +45,25 @@ class JointStatistics:
         self._hooks: GradientHooks | None = None
         self._limits = weakref.WeakKeyDictionary[Any, batch_norm.GradientLimit]()  # by optimizer
         self._has_told = False
+        self._offset = batch_norm.Offset()
+        self._has_news = False  # whether `_offset` has seen an exchange since `_has_offset` was set
+        self._has_offset = False
 
     @property
     def _is_fixed(self) -> bool:
         return 0 < self._fixed_from <= self._round
 
-    def begin_turn(self, fixed_from: int, optimizers: Optimizers | None) -> None:
+    def begin_turn(
+        self, fixed_from: int, optimizers: Optimizers | None, *, exchanges_buffers: bool
+    ) -> None:
         """Call this after the correction has begun its turn, so that the limit covers that too."""
         batch_norm.release(self._layers)
         self._fixed_from = fixed_from
         self._layers = []
-        if fixed_from and self._trained.modules:
+        if exchanges_buffers and self._trained.modules:
             self._layers = batch_norm.batch_norms(self._trained.modules, self._trained.exchanged())
-        if self._layers and optimizers is not None and optimizers is not self._optimizers:
+        is_limited = bool(fixed_from and self._layers)
+        if is_limited and optimizers is not None and optimizers is not self._optimizers:
             self._optimizers = optimizers
             self._hooks = GradientHooks(optimizers, self._limit_gradients)
 
@@ -75,6 +83,37 @@ class JointStatistics:
             layer.training = any(module.training for module in self._trained.modules)
         self._changed = []
 
+    @contextmanager
+    def mixing(self, changed: Ranges | None) -> Iterator[None]:
+        """Watch how the block loads these ranges of the joint model; None replaces the model."""
+        is_watched = bool(self._layers and changed) and not (self._is_fixed or self._has_offset)
+        if not is_watched or not self._has_buffers(changed or ()):
+            yield
+            return
+        own = self._running_statistics()
+        yield
+        self._offset.add(self._running_statistics() - own)
+        self._has_news = True
+
+    def has_offset(self) -> bool:
+        """Check whether the script's statistics lie beside the joint ones. This may wait for the
+        device, so call it at the end of a turn."""
+        if self._has_news:
+            self._has_news = False
+            self._has_offset = self._offset.is_lasting
+        return self._has_offset
+
+    def _has_buffers(self, ranges: Ranges) -> bool:
+        parameters = dimension(self._trained.weights.parameters)
+        return any(stop > parameters for _, stop in ranges)
+
+    def _running_statistics(self) -> Tensor:
+        import torch
+
+        device = self._layers[0].running_var.device
+        pairs = ((layer.running_mean, layer.running_var) for layer in self._layers)
+        return torch.cat([local_shard(each).to(device) for pair in pairs for each in pair])
+
     def after_step(self) -> None:
         if not self.has_training_layer:
             self.has_training_layer = any(map(batch_norm.is_asked_to_train, self._layers))
@@ -88,7 +127,7 @@ class JointStatistics:
 
     def leave(self) -> None:
         """Give the layers back to the script."""
-        self.begin_turn(0, None)
+        self.begin_turn(0, None, exchanges_buffers=False)
         self._restore_modes()
 
     def _limit_gradients(self, optimizer: Any) -> None:

@@ -116,6 +116,7 @@ class LocalSteps:
             "writes": has_weights,
             "grows": self._handover.needs_whole_turn,
             "batch_norm": self._handover.statistics.has_training_layer,
+            "offset": self._handover.statistics.has_offset(),
             "loss": loss if steps else None,
             "steps_s": steps_s,
             "step_s": step_s,

@@ -106,7 +106,7 @@ def _may_lack_joint_statistics(run: StoredRun) -> bool:
     spec = run.spec
     is_earlier = not run.code or re.match(r"gossipd 0\.\d\.", run.code) is not None
     is_pooled_script = spec.kind == "centralized" and spec.script is not None
-    is_fixed = spec.kind == "gossip" and spec.job.training.fixed_from > 0
+    is_fixed = spec.kind == "gossip" and spec.job.training.earliest_fixed > 0
     return is_earlier and spec.job.model.may_have_batch_norm and (is_fixed or is_pooled_script)
 
 

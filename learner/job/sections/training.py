@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from learner.schema import setting
@@ -187,16 +188,17 @@ class Training:
     )
     batch_norm: str = setting(
         "joint",
-        "with which statistics BatchNorm trains in the run's second half: the joint model's, which"
-        " then stay fixed, or those of each peer's own batches (gossipd manual training)",
+        "with which statistics BatchNorm trains in the run's second half, if the owners' data"
+        " differ: the joint model's, which then stay fixed, or those of each peer's own batches"
+        " (gossipd manual training)",
         choices=("joint", "local"),
         since=27,
         continues=True,
     )
 
     @property
-    def fixed_from(self) -> int:
-        """The round from which BatchNorm trains with fixed joint statistics; 0 for never.
+    def earliest_fixed(self) -> int:
+        """The first round in which BatchNorm may train with fixed joint statistics; 0 for never.
 
         A job with `patience` may have far more rounds than it will need. Its length is taken to be
         at most PATIENCES_IN_RUN times its patience.
@@ -205,6 +207,14 @@ class Training:
             return 0
         length = min(self.rounds, PATIENCES_IN_RUN * self.patience or self.rounds)
         return (length + 1) // 2 + 1
+
+    def fixed_from(self, offset_rounds: Iterable[int]) -> int:
+        """Return the round from which it does, by the peers' `LocalTraining.offset_round`; 0 for
+        never. A run's last quarter is too short to recover from the change."""
+        known = min(filter(None, offset_rounds), default=0)
+        first = max(self.earliest_fixed, known + 1)  # one round measures the gradients
+        is_in_time = first <= self.rounds - self.rounds // 4 + 1
+        return first if known and self.earliest_fixed and is_in_time else 0
 
 
 @dataclass(frozen=True, slots=True)

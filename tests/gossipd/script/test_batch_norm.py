@@ -11,7 +11,7 @@ from torch.optim.swa_utils import update_bn
 
 import gossipd
 from gossipd.script.optimization import batch_norm
-from gossipd.script.optimization.batch_norm import MAX_RATIO, GradientLimit
+from gossipd.script.optimization.batch_norm import MAX_RATIO, GradientLimit, Offset
 from gossipd.script.turns.joint_statistics import _total_norm
 from learner.imports import torchvision
 from learner.job.settings import Training
@@ -23,14 +23,14 @@ OWN_THEN_FIXED = [True] * 6 + [False] * 6  # for each step, whether the statisti
 
 
 def run(learner, training, train, *, fixed_from=(3,) * ROUNDS, first=1):
-    """Return the script's result, and the rounds that the learner has reported."""
+    """Return the script's result, and whether the learner has reported a layer in each round."""
     learner.limit_s = 120.0
     script = training(train)
     learner.configure(rounds=ROUNDS, local_steps=STEPS, guard=False)
     reported = []
     for round in range(first, ROUNDS + 1):
         done, _ = learner.ask(RunLocal(round, fixed_from=fixed_from[round - 1]))
-        reported.append(done.fixed_from)
+        reported.append(done.has_batch_norm)
         learner.ask(Mix(round, Contribution("me", 1.0), ()))
         learner.ask(Evaluate())
     learner.finish()
@@ -71,7 +71,7 @@ def script_of(layer, shape, *, wrap=lambda model: model, before_step=lambda: Non
 )
 def test_train_does_not_undo_the_change(learner, training, capsys, kind, shape):
     layer = kind(2)
-    assert run(learner, training, script_of(layer, shape)) == (OWN_THEN_FIXED, [3] * ROUNDS)
+    assert run(learner, training, script_of(layer, shape)) == (OWN_THEN_FIXED, [True] * ROUNDS)
     assert capsys.readouterr().err.count("from round 3 on, BatchNorm") == 1
     assert layer.training
     assert layer.eval().train().training
@@ -236,7 +236,31 @@ def test_copies_are_plain_and_statistics_can_be_estimated_anew():
     ],
 )
 def test_the_round_of_the_change(settings, fixed_from):
-    assert Training(**settings).fixed_from == fixed_from
+    assert Training(**settings).earliest_fixed == fixed_from
+
+
+@pytest.mark.parametrize(
+    ("offset_rounds", "fixed_from"),
+    [([], 0), ([0, 0], 0), ([0, 9], 51), ([70, 60, 0], 61), ([75], 76), ([76], 0)],
+)
+def test_the_first_owner_that_differs_decides(offset_rounds, fixed_from):
+    assert Training(rounds=100).fixed_from(offset_rounds) == fixed_from
+    assert Training(rounds=100, batch_norm="local").fixed_from(offset_rounds) == 0
+
+
+@pytest.mark.parametrize(("spread", "found_after"), [(0.0, None), (0.2, None), (1.0, 4), (9.0, 3)])
+def test_an_offset_is_a_lasting_direction(spread, found_after):
+    """The noise is correlated from one exchange to the next, as a streamed one is."""
+    random = torch.Generator().manual_seed(0)
+    lasting = spread * torch.randn(200, generator=random)
+    noise = torch.randn(301, 200, generator=random)
+    offset = Offset()
+    found = []
+    for moves in lasting + noise[1:] + 0.4 * noise[:-1]:
+        offset.add(moves)
+        offset.add(torch.zeros(200))  # an exchange of other tensors
+        found.append(offset.is_lasting)
+    assert (found.index(True) + 1 if any(found) else None) == found_after
 
 
 def test_the_norm_covers_sharded_and_plain_gradients():

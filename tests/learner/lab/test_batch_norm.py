@@ -8,11 +8,18 @@ from learner.job.algorithms import JOINT_STATISTICS
 from learner.lab import build, run
 
 STATISTICS = slice(-6, None)
-ROUNDS = 8
+ROUNDS = 16
 
 
 def normalized(*_, **__):
     return nn.Sequential(nn.Linear(2, 3), nn.BatchNorm1d(3), nn.ReLU(), nn.Linear(3, 2))
+
+
+def wide(*_, **__):
+    hidden = (
+        nn.Sequential(nn.Linear(size, 32), nn.BatchNorm1d(32), nn.ReLU()) for size in (2, 32, 32)
+    )
+    return nn.Sequential(*hidden, nn.Linear(32, 2))
 
 
 @pytest.fixture
@@ -20,7 +27,8 @@ def job_with(make_job):
     def make(*, training=(), **sections):
         model = {"name": f"{__name__}:normalized"}
         training = {"rounds": ROUNDS, "local_steps": 3, **dict(training)}
-        return make_job(model=model, gossip={"topology": "complete"}, training=training, **sections)
+        sections = {"partition": {"kind": "dirichlet", "alpha": 0.1}, "model": model, **sections}
+        return make_job(gossip={"topology": "complete"}, training=training, **sections)
 
     return make
 
@@ -41,15 +49,24 @@ def moving_rounds(job, kind="gossip"):
 @pytest.mark.parametrize(
     ("sections", "last"),
     [
-        ({}, 4),
-        ({"algorithm": {"name": "scaffold"}}, 4),
-        ({"privacy": {"secure_aggregation": True}}, 4),
-        ({"training": {"delay": 1}}, 5),  # this round brings the steps of the last overlap
+        ({}, 8),
+        ({"algorithm": {"name": "scaffold"}}, 8),
+        ({"privacy": {"secure_aggregation": True}}, 8),
+        ({"training": {"delay": 1}}, 9),  # this round brings the steps of the last overlap
         ({"training": {"batch_norm": "local"}}, ROUNDS),
     ],
 )
 def test_the_statistics_stay_from_the_middle_on(job_with, sections, last):
     assert moving_rounds(job_with(**sections)) == list(range(1, last + 1))
+
+
+def test_peers_with_equal_data_keep_their_own_statistics(job_with):
+    job = job_with(
+        model={"name": f"{__name__}:wide"},
+        data={"options": {"samples": 6000}},
+        partition={"kind": "iid"},
+    )
+    assert run(job).revision == "1"
 
 
 @pytest.mark.parametrize("kind", ["local", "centralized", "federated"])
@@ -66,12 +83,13 @@ def test_only_a_run_that_it_has_changed_has_another_revision(job_with, make_job)
 def test_a_resumed_trainer_has_the_same_limit(job_with):
     job = job_with(optimizer={"lr": 2.0})
     peers = build(job)
-    for _ in range(4):
+    for _ in range(8):
         peers.step()
     trainers = [peers.peer_batches[0].trainer, build(job).peer_batches[0].trainer]
     trainers[1].restore(trainers[0].state())
     for trainer in trainers:
-        trainer.begin(5)
+        trainer.fixed_from = job.training.fixed_from([trainer.offset_round])
+        trainer.begin(9)
         trainer.run(3)
     assert trainers[0].x.equal(trainers[1].x)
-    assert trainers[1].state()["gradient_limit"][1] == 6
+    assert trainers[1].state()["batch_norm.limit"][1] == 6

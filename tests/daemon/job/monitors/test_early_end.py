@@ -65,8 +65,8 @@ def test_patience_counts_from_the_round_that_fixes_batch_norm():
     number = 0
     while not progress.ending.ends_at:
         number += 1
-        patience.add(RoundResult(number, test_loss=0.5, joint_statistics_from=settings.fixed_from))
-    assert (settings.fixed_from, number) == (31, 34)
+        patience.add(RoundResult(number, test_loss=0.5, earliest_fixed=settings.earliest_fixed))
+    assert (settings.earliest_fixed, number) == (31, 34)
 
 
 def test_a_proposal_leaves_the_turns_whole_that_a_plan_has_fixed():

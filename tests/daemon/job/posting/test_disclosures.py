@@ -69,7 +69,7 @@ def test_each_topic_with_metrics_has_a_row():
 
 def test_the_manual_names_each_kind():
     page = (ROOT / "docs/protection/privacy.md").read_text("utf-8")
-    assert MEANINGS.keys() - set(re.findall("`([a-z ]+)`", page)) == set()
+    assert MEANINGS.keys() - set(re.findall("`([a-z -]+)`", page)) == set()
 
 
 def test_a_row_is_new_unless_it_is_covered_or_the_owners_choice():
