@@ -23,7 +23,18 @@ else:
         distributed.broadcast(parameter.data, 0)
     fully_shard(model, mesh=mesh)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
-peer = gossipd.attach(model, evaluate=lambda: {"loss": 1.0})
+
+
+def evaluate():
+    """With DDP, only the first process scores the model."""
+    loss = torch.ones(1, 1)
+    if sys.argv[1] == "ddp" and distributed.get_rank() == 0:
+        loss = model(torch.ones(1, 4))
+    distributed.broadcast(loss, 0)
+    return {"loss": float(loss)}
+
+
+peer = gossipd.attach(model, evaluate=evaluate)
 last_step = int(sys.argv[3]) if len(sys.argv) > 3 else peer.steps + 1
 while not peer.finished and peer.steps_done < last_step:
     is_unlucky = distributed.get_rank() == 1

@@ -31,7 +31,7 @@ def _libraries():
     torchvision()
 
 
-def beside(learner, train, *, rounds=3, first=1, **training):
+def beside(learner, train, *, rounds=3, first=1, evaluates=False, **training):
     """The result of `train()` in a thread, while the learner runs its rounds from the `first` with
     a neighbour whose weights are all zero; and the learner's final weights."""
     results = []
@@ -51,6 +51,8 @@ def beside(learner, train, *, rounds=3, first=1, **training):
     for number in range(first, rounds + 1):
         done, _ = learner.round(number, theirs=torch.zeros(ready.dimension))
         learner.losses.append(done.loss)
+        if evaluates:
+            learner.ask(Evaluate())
     learner.finish()
     thread.join(LIMIT_S)
     assert not thread.is_alive()
@@ -597,7 +599,9 @@ def test_several_processes_are_one_peer(learner, folder, wait_for_learner, kind,
         assert done.returncode == 0, done.stderr[-3000:]
         return [literal_eval((folder / f"weights-{rank}").read_text()) for rank in (0, 1)]
 
-    (first, second), weights = beside(learner, train, rounds=3 if round_s else 7, round_s=round_s)
+    (first, second), weights = beside(
+        learner, train, rounds=3 if round_s else 7, round_s=round_s, evaluates=True
+    )
     assert first == second == weights.tolist()
     # The second process has accidents in rounds 2 and 4. An inquiry borrows two rounds.
     idle = [number for number, loss in enumerate(learner.losses, 1) if loss is None]
