@@ -17,8 +17,10 @@ from learner.training.local_training import State
 class JointStatistics:
     """The BatchNorm layers of one `Trainer`."""
 
-    def __init__(self, layers: Sequence[nn.Module]) -> None:
+    def __init__(self, layers: Sequence[nn.Module], sizes: Sequence[int]) -> None:
+        """`sizes` are those of all peers' buffers."""
         self.layers = layers
+        self._sizes = sizes
         self.offset_round = 0  # as in `LocalTraining`
         self.limit = batch_norm.GradientLimit()
         self._offset = batch_norm.Offset()
@@ -32,7 +34,7 @@ class JointStatistics:
         if self._own is not None:
             self._offset.add(buffers - self._own.to(buffers.device))
             self._own = None
-            self.offset_round = next_round if self._offset.is_lasting else 0
+            self.offset_round = next_round if self._offset.is_lasting(self._sizes) else 0
 
     def state(self) -> State:
         tensors = {

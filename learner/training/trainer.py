@@ -129,7 +129,8 @@ class Trainer:
         self._lr_multipliers = shares
         self.fixed_from = 0
         self.has_batch_norm = bool(batch_norms)
-        self._statistics = JointStatistics(batch_norms)
+        buffer_sizes = [entry.values for entry in layout.entries[layout.parameters :]]
+        self._statistics = JointStatistics(batch_norms, buffer_sizes * len(x))
         # The parameters of all peers, as the optimizer's only tensor. It is a view of `x`, so a
         # step of the optimizer changes `x`.
         self._parameters = torch.nn.Parameter(x[:, : layout.trained], requires_grad=False)

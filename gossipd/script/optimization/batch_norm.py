@@ -20,7 +20,7 @@ from __future__ import annotations
 import functools
 import math
 import weakref
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -28,9 +28,11 @@ if TYPE_CHECKING:
 
 MAX_RATIO = 1.5  # of a gradient's norm to the typical one
 MEMORY_STEPS = 100  # the typical norm is a geometric mean over about this many steps
-# Of an owner's moves, by `Offset`. Equal data give under 0.03 in the long run. With other classes
-# or scanners, the most distant owner has 0.25 to 0.45.
-MIN_AGREEMENT = 0.1
+# An offset lasts if a tensor's n moves agree by MIN_AGREEMENT + CHANCE / n, on a scale from 0 to 1.
+# With equal data, the highest of a network's tensors reaches about CHANCE / n. With other classes
+# or scanners, the most distant owner has 0.7 to 1.
+MIN_AGREEMENT = 0.3
+CHANCE = 2.5
 
 # The fixed layers, each with the mode that was last asked of it.
 _asked_modes: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
@@ -135,12 +137,16 @@ class Offset:
             added += self.state.to(added.device)
         self.state = added
 
-    @property
-    def is_lasting(self) -> bool:
+    def is_lasting(self, sizes: Sequence[int]) -> bool:
+        """Check each of the tensors, which have these sizes: another scanner shows only in the
+        first layer, because that normalizes it away."""
         if self.state is None:
             return False
-        sums, moves = self.state
-        agreeing = (sums.square() - moves).sum()  # ordered pairs that agree, less those that differ
-        pairs = (moves * (moves - 1)).sum()
-        # Neighbouring moves also agree with equal data, but add less than one pair for each move.
-        return bool(agreeing > moves.sum().maximum(MIN_AGREEMENT * pairs))
+        return any(map(_has_lasting_direction, self.state.cpu().split(list(sizes), dim=1)))
+
+
+def _has_lasting_direction(state: Tensor) -> bool:
+    sums, moves = state
+    agreeing = (sums.square() - moves).sum()  # ordered pairs that agree, less those that differ
+    pairs = (moves * (moves - 1)).sum()
+    return bool(agreeing > pairs * (MIN_AGREEMENT + CHANCE / moves.max()))

@@ -46,7 +46,7 @@ class JointStatistics:
         self._limits = weakref.WeakKeyDictionary[Any, batch_norm.GradientLimit]()  # by optimizer
         self._has_told = False
         self._offset = batch_norm.Offset()
-        self._has_news = False  # whether `_offset` has seen an exchange since `_has_offset` was set
+        self._moved_sizes: list[int] = []  # of the tensors that have moved since `has_offset`
         self._has_offset = False
 
     @property
@@ -90,29 +90,26 @@ class JointStatistics:
         if not is_watched or not self._has_buffers(changed or ()):
             yield
             return
-        own = self._running_statistics()
+        own = _joined(self._running_statistics())
         yield
-        self._offset.add(self._running_statistics() - own)
-        self._has_news = True
+        self._offset.add(_joined(self._running_statistics()) - own)
+        self._moved_sizes = [each.numel() for each in self._running_statistics()]
 
     def has_offset(self) -> bool:
         """Check whether the script's statistics lie beside the joint ones. This may wait for the
         device, so call it at the end of a turn."""
-        if self._has_news:
-            self._has_news = False
-            self._has_offset = self._offset.is_lasting
+        if sizes := self._moved_sizes:
+            self._moved_sizes = []
+            self._has_offset = self._offset.is_lasting(sizes)
         return self._has_offset
 
     def _has_buffers(self, ranges: Ranges) -> bool:
         parameters = dimension(self._trained.weights.parameters)
         return any(stop > parameters for _, stop in ranges)
 
-    def _running_statistics(self) -> Tensor:
-        import torch
-
-        device = self._layers[0].running_var.device
+    def _running_statistics(self) -> list[Tensor]:
         pairs = ((layer.running_mean, layer.running_var) for layer in self._layers)
-        return torch.cat([local_shard(each).to(device) for pair in pairs for each in pair])
+        return [local_shard(each) for pair in pairs for each in pair]
 
     def after_step(self) -> None:
         if not self.has_training_layer:
@@ -151,6 +148,12 @@ class JointStatistics:
             for device in {gradient.device for gradient in gradients}:
                 shards = [local_shard(each) for each in gradients if each.device == device]
                 torch._foreach_mul_(shards, factor.to(device))
+
+
+def _joined(tensors: list[Tensor]) -> Tensor:
+    import torch
+
+    return torch.cat([each.to(tensors[0].device) for each in tensors])
 
 
 def _total_norm(gradients: list[Tensor]) -> Tensor:

@@ -248,18 +248,19 @@ def test_the_first_owner_that_differs_decides(offset_rounds, fixed_from):
     assert Training(rounds=100, batch_norm="local").fixed_from(offset_rounds) == 0
 
 
-@pytest.mark.parametrize(("spread", "found_after"), [(0.0, None), (0.2, None), (1.0, 4), (9.0, 3)])
+@pytest.mark.parametrize(("spread", "found_after"), [(0.0, None), (0.2, None), (2.0, 8), (9.0, 5)])
 def test_an_offset_is_a_lasting_direction(spread, found_after):
-    """The noise is correlated from one exchange to the next, as a streamed one is."""
+    """The noise is correlated from one exchange to the next, as a streamed one is. Only the
+    first of many tensors has the offset."""
     random = torch.Generator().manual_seed(0)
-    lasting = spread * torch.randn(200, generator=random)
-    noise = torch.randn(301, 200, generator=random)
+    lasting = spread * torch.randn(2000, generator=random) * (torch.arange(2000) < 20)
+    noise = torch.randn(101, 2000, generator=random)
     offset = Offset()
     found = []
     for moves in lasting + noise[1:] + 0.4 * noise[:-1]:
         offset.add(moves)
-        offset.add(torch.zeros(200))  # an exchange of other tensors
-        found.append(offset.is_lasting)
+        offset.add(torch.zeros(2000))  # an exchange of other tensors
+        found.append(offset.is_lasting([20] * 100))
     assert (found.index(True) + 1 if any(found) else None) == found_after
 
 
