@@ -90,6 +90,7 @@ class Configured:
     revision: str = UNKNOWN_REVISION  # of the job's algorithm (`learner.algorithms.revisions`)
     large_frozen: str = ""  # for a script: the digest of its frozen weights without the small ones
     training: int = 0  # the checkpoint's count (`learner.slices.training`); 0 if it has none
+    offset_round: int = 0  # the checkpoint's, as in `LocalTraining`
     needs: str = ""  # the memory and disk of a large built-in model, before its run begins here
     lacks_room: bool = False  # whether less than that is free
     # Whether the model has no weights yet, because the script's own must not leave this peer.

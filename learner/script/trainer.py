@@ -45,7 +45,13 @@ from learner.script.server import NO_SCRIPT
 from learner.script.shared_model import NamedTensors
 from learner.script.unmixed_turn import UnmixedTurn
 from learner.training.evaluation import Evaluation
-from learner.training.local_training import Correction, EditResult, Progress, State
+from learner.training.local_training import (
+    Correction,
+    EditResult,
+    Progress,
+    State,
+    remembered_offset,
+)
 
 ONLY_MIXING = (
     "this peer only mixes now, because its privacy budget affords no more steps or the job's last"
@@ -63,6 +69,7 @@ INCOMPLETE_ROUNDS = 3
 SAMPLES_KEY = "script.samples"
 ENDED_KEY = "script.ended"
 JOINT_KEY = "script.joint"  # missing in checkpoints before 0.7.0
+OFFSET_KEY = "script.offset_round"  # only if there is one
 
 
 class ScriptTrainer:
@@ -484,6 +491,8 @@ class ScriptTrainer:
             ENDED_KEY: torch.tensor(self.attached.has_ended),
             JOINT_KEY: torch.tensor(self.attached.is_joint),
         }
+        if offset_round := remembered_offset(self):
+            script_state[OFFSET_KEY] = torch.tensor(offset_round)
         if self.dialog.guard is not None:
             script_state |= self.dialog.guard.state()
         if self._unmixed is not None:
@@ -501,6 +510,7 @@ class ScriptTrainer:
         self.attached.reload_model()
         if SAMPLES_KEY in state:
             self.attached.samples = int(state[SAMPLES_KEY])
+        self.offset_round = int(state.get(OFFSET_KEY, 0))
         self.model.restore(state)
         if self.dialog.guard is not None:
             self.dialog.guard.restore(state)

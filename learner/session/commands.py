@@ -263,6 +263,7 @@ class Session:
             samples=self._trainer.samples[0],
             test_samples=len(self._data.y_test),
             trained=self._model.trained,
+            offset_round=self._trainer.offset_round,
             continues=self._continued_run,
             device="" if self._script is not None else str(self._trainer.x.device),
             device_warning=self._device_warning,

@@ -36,12 +36,12 @@ class JointStatistics:
             self._own = None
             self.offset_round = next_round if self._offset.is_lasting(self._sizes) else 0
 
-    def state(self) -> State:
+    def state(self, offset_round: int) -> State:
         tensors = {
             "limit": self.limit.state,
             "offset": self._offset.state,
             "own": self._own,
-            "round": torch.tensor(self.offset_round) if self.offset_round else None,
+            "round": torch.tensor(offset_round) if offset_round else None,
         }
         return {name: tensor for name, tensor in tensors.items() if tensor is not None}
 

@@ -225,3 +225,9 @@ class LocalTraining(Protocol):
     def evaluate(self, data: Dataset, *, keeps: bool = False) -> list[Evaluation]:
         """Evaluate each peer's model on the held-out samples; empty without any. If `keeps` is
         true, each result also has the predictions."""
+
+
+def remembered_offset(trainer: LocalTraining) -> int:
+    """Return the `offset_round` for a checkpoint. A peer that has only followed the others gets one
+    too, so that it need not wait for their word when the run is continued."""
+    return trainer.offset_round or max(0, trainer.fixed_from - 1)

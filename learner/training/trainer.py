@@ -49,7 +49,13 @@ from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 from learner.training.gradients import Computation
 from learner.training.joint_statistics import JointStatistics
-from learner.training.local_training import Correction, EditResult, Progress, State
+from learner.training.local_training import (
+    Correction,
+    EditResult,
+    Progress,
+    State,
+    remembered_offset,
+)
 from learner.training.optimizers import Penalty, rate
 from learner.training.outliers import Batch, BatchGuard
 from learner.training.private_gradients import PrivateGradients
@@ -473,7 +479,8 @@ class Trainer:
         # `sites` is saved only if something depends on it.
         if self._sites and (self._training.passes or self._penalty or self._lr_factor != 1):
             tensors["sites"] = torch.tensor(self._sites)
-        tensors |= {f"batch_norm.{key}": v for key, v in self._statistics.state().items()}
+        statistics = self._statistics.state(remembered_offset(self))
+        tensors |= {f"batch_norm.{key}": v for key, v in statistics.items()}
         if self._ahead is not None:
             tensors |= {f"ahead.{key}": v for key, v in self._ahead.state().items()}
         if not copy:

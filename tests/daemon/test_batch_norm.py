@@ -32,8 +32,8 @@ def watch_modes(network):
 @pytest.mark.parametrize(
     "sections",
     [
-        {"plan": {"bits": 3.0, "rounds": 3, "fragments": 4}},
-        {"plan": {"bits": 3.0, "rounds": 3}},
+        {"plan": {"bits": 3.0, "rounds": 2, "fragments": 4}},
+        {"plan": {"bits": 3.0, "rounds": 2}},
         {"privacy": {"secure_aggregation": True}, "gossip": {"topology": "complete"}},
     ],
     ids=["streamed", "whole", "secure"],
@@ -64,6 +64,22 @@ async def test_an_owner_that_comes_after_the_change_has_it_at_once(peers, event)
         modes["c"].clear()
         await end(owners)
         assert set(modes["c"].values()) == {False}
+
+
+async def test_a_continued_run_keeps_the_joint_statistics(peers):
+    network = Network(lines_of("abc", 0.3), rounds=ROUNDS)
+    modes = watch_modes(network)
+    longer = Network(lines_of("abc", 0.3), rounds=ROUNDS + 6).job
+    async with peers() as start:
+        await network.train(start)
+        for owner, script in zip(network.owners, network.final_scripts(), strict=True):
+            script.kill()
+            modes[owner.name].clear()
+        leader = network.owners[0].peer
+        await leader.job.submit(longer)
+        await leader.until(lambda: leader.progress.position.round > ROUNDS)
+        await finish(network.owners, 3000)
+        assert [set(by_step.values()) for by_step in modes.values()] == [{False}] * 3
 
 
 async def test_a_run_of_an_earlier_release_keeps_its_own_statistics(peers, monkeypatch):

@@ -45,4 +45,6 @@ class Changeover:
 
     @property
     def _asked(self) -> list[int]:
-        return list(self._notices.read(BATCH_NORM, self._local.progress.run).values())
+        """Also of blocked and revoked members, so that all owners have the same round."""
+        notices = self._notices.of_all(BATCH_NORM.name, self._local.progress.run)
+        return list(filter(None, (BATCH_NORM.value_of(notice.text) for notice in notices)))

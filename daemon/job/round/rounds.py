@@ -80,6 +80,7 @@ class Rounds:
         self._local = local
         self._job = job
         self._changeover = changeover
+        self._offset_round = configured.offset_round
         self._size_bytes = configured.message_bytes
         self._exchange = exchange
         self._work = work
@@ -191,6 +192,7 @@ class Rounds:
         local = self._local
         turn = self._exchange.turn
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
+        self._changeover.ask(self._offset_round)  # a continued run has no notices yet
         command = RunLocal(
             number,
             restart=restart,
@@ -206,7 +208,8 @@ class Rounds:
         self._exchange.on_steps_begin()
         done, vectors = await self._work.train(command)
         self._paces.announce(number, done.steps)
-        self._changeover.ask(done.offset_round)
+        self._offset_round = done.offset_round
+        self._changeover.ask(self._offset_round)
         if self._exchange.is_all_or_nothing:
             self._announce_spent(not done.steps and (done.ended or self._ledger.is_spent))
         if done.steps:
