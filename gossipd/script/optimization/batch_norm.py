@@ -140,13 +140,14 @@ class Offset:
     def is_lasting(self, sizes: Sequence[int]) -> bool:
         """Check each of the tensors, which have these sizes: another scanner shows only in the
         first layer, because that normalizes it away."""
+        import torch
+
         if self.state is None:
             return False
-        return any(map(_has_lasting_direction, self.state.cpu().split(list(sizes), dim=1)))
-
-
-def _has_lasting_direction(state: Tensor) -> bool:
-    sums, moves = state
-    agreeing = (sums.square() - moves).sum()  # ordered pairs that agree, less those that differ
-    pairs = (moves * (moves - 1)).sum()
-    return bool(agreeing > pairs * (MIN_AGREEMENT + CHANCE / moves.max()))
+        sums, moves = self.state
+        lengths = torch.tensor(sizes, device=sums.device)
+        tensor_of = torch.repeat_interleave(lengths, output_size=len(sums))
+        # The ordered pairs of moves that agree, less those that differ; all pairs; and the moves.
+        counts = torch.stack([sums.square() - moves, moves * (moves - 1), moves])
+        agreeing, pairs, moves = counts.new_zeros(3, len(sizes)).index_add_(1, tensor_of, counts)
+        return bool((agreeing > pairs * (MIN_AGREEMENT + CHANCE * lengths / moves)).any())

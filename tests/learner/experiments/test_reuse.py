@@ -117,7 +117,9 @@ def test_a_result_that_was_corrected_since_is_computed_again_and_says_why(result
 
 def test_an_earlier_run_with_batch_norm_is_computed_again_and_stays(file, tmp_path, monkeypatch):
     model = "tests.learner.lab.test_batch_norm:normalized"
-    file.write_text(EXPERIMENT.replace("linear", model).replace("rounds = 1", "rounds = 2"))
+    text = EXPERIMENT.replace("linear", model).replace("rounds = 1", "rounds = 24")
+    unequal = 'partition.kind = "dirichlet"\npartition.alpha = 0.1\n'
+    file.write_text(text.replace("conditions.slow = [1]", "") + unequal)
     with monkeypatch.context() as earlier:
         earlier.setattr("learner.training.assembly.batch_norms", lambda *_: [])
         run_experiment(file, Options(tmp_path, is_quiet=True))
