@@ -75,7 +75,7 @@ NOT_HERE = (
 PERSONAL = "joint.personal"
 # Name prefixes of the tensors that such a checkpoint omits, because they come from this peer's own
 # steps.
-OF_OWN_STEPS = ("optimizer.", "clock.", "correction.")
+OF_OWN_STEPS = ("batch_norm.own", "batch_norm.offset", "optimizer.", "clock.", "correction.")
 
 
 @runtime_checkable
