@@ -145,9 +145,17 @@ class Offset:
         if self.state is None:
             return False
         sums, moves = self.state
-        lengths = torch.tensor(sizes, device=sums.device)
+        lengths = _on_device(tuple(sizes), sums.device)
         tensor_of = torch.repeat_interleave(lengths, output_size=len(sums))
         # The ordered pairs of moves that agree, less those that differ; all pairs; and the moves.
         counts = torch.stack([sums.square() - moves, moves * (moves - 1), moves])
         agreeing, pairs, moves = counts.new_zeros(3, len(sizes)).index_add_(1, tensor_of, counts)
         return bool((agreeing > pairs * (MIN_AGREEMENT + CHANCE * lengths / moves)).any())
+
+
+@functools.lru_cache(maxsize=8)
+def _on_device(sizes: tuple[int, ...], device: Any) -> Tensor:
+    """An upload would make the steps wait."""
+    import torch
+
+    return torch.tensor(sizes, device=device)
