@@ -66,4 +66,5 @@ def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     assert names == recorded | others | passed_on | of_sums | {"Fetched", "Receipt", "InJob"}
     revealing = {name for name, topic in TOPICS.items() if topic.reveals_metrics}
     of_scripts = {"optimizer", "scores", "untrained", "ballot", "code", "error"}
-    assert revealing == {"figures", "results", "end", "records", "statement", "batch-norm"} | of_scripts
+    of_all = {"figures", "results", "end", "records", "statement", "batch-norm"}
+    assert revealing == of_all | of_scripts
